@@ -43,6 +43,8 @@ impl From<Status> for Fault {
             text.push_str(" (does the node speak TLS, and this program not? --cluster-ca)");
         } else if text.contains("InvalidContentType") {
             text.push_str(" (the node speaks no TLS)");
+        } else if text.contains("received fatal alert") {
+            text.push_str(" (the node refuses this program's certificate: --cluster-cert)");
         }
         if text.is_empty() {
             text = format!("gRPC status {:?}", status.code());

@@ -89,7 +89,7 @@ impl ClusterTls {
                 "no journal node answers there: {other}"
             ))),
         }));
-        Ok(env.clone().with_net_to_nodes(Arc::new(net)))
+        Ok(env.clone().with_net_to_nodes(Arc::new(net.awaiting_greeting())))
     }
 
     /// What a journal node shows to whoever connects, and whom it takes; `None` without TLS.

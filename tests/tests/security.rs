@@ -111,6 +111,23 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     let expired = signed(&dir, Role::Admin, 3);
     let why = refused(&cluster, &expired).await;
     assert!(why.to_lowercase().contains("expired"), "{why}");
+    // The refusal races with the client's first request, and must win every time.
+    let node = cluster.endpoints().remove(0);
+    for _ in 0..50 {
+        let asked = client(vec![node.clone()], &expired).identify(&node).await;
+        let why = asked.expect_err("it has expired").to_string();
+        assert!(why.contains("CertificateExpired"), "{why}");
+    }
+    // An authority's own certificate is self-signed.
+    let own = tempfile::tempdir().unwrap();
+    certs(own.path(), &["--admin", "unused"]).await;
+    let self_signed = ClusterTls {
+        cluster_ca: reader.cluster_ca.clone(),
+        cluster_cert: Some(own.path().join("ca.pem")),
+        cluster_key: Some(own.path().join("ca-key.pem")),
+    };
+    let why = refused(&cluster, &self_signed).await;
+    assert!(why.contains("refuses this program's certificate"), "{why}");
     let other = tempfile::tempdir().unwrap();
     certs(other.path(), &["--admin", "mallory"]).await;
     let stranger = ClusterTls {

@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -185,6 +185,7 @@ pub struct TlsNet {
     /// What the server's certificate must name; the host that is connected to if nothing is said.
     name: Option<String>,
     demand: Option<Demand>,
+    awaits_greeting: bool,
     read: Arc<Mutex<Read<ClientConfig>>>,
 }
 
@@ -206,6 +207,7 @@ impl TlsNet {
             from: Arc::new(from),
             name,
             demand: None,
+            awaits_greeting: false,
             read,
         })
     }
@@ -214,6 +216,16 @@ impl TlsNet {
     #[must_use]
     pub fn demanding(mut self, demand: Demand) -> Self {
         self.demand = Some(demand);
+        self
+    }
+
+    /// The same, for servers that speak first: `connect` returns once the server's first bytes have arrived.
+    ///
+    /// In TLS 1.3 the client's handshake ends before the server has checked the client's certificate. A refusal is then the first thing
+    /// to read. Waiting for it makes `connect` fail with the reason, which HTTP/2 would report as a closed connection.
+    #[must_use]
+    pub fn awaiting_greeting(mut self) -> Self {
+        self.awaits_greeting = true;
         self
     }
 
@@ -235,10 +247,13 @@ impl Net for TlsNet {
             let host = self.name.as_deref().unwrap_or_else(|| host_of(addr));
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
             let conn = self.below.connect(addr).await?;
-            let stream = TlsConnector::from(config).connect(name, conn).await?;
+            let mut stream = TlsConnector::from(config).connect(name, conn).await?;
             if let (Some(demand), Some(shown)) = (&self.demand, leaf(stream.get_ref().1.peer_certificates()))
             {
                 demand(&shown)?;
+            }
+            if self.awaits_greeting {
+                stream.fill_buf().await?;
             }
             Ok(Box::new(Whole { stream, taken: 0 }) as Box<dyn Conn>)
         })

@@ -170,7 +170,15 @@ impl Client {
     /// A verified tail of the journal from `from` on; with `follow` it goes on for ever, otherwise up to the
     /// confirmed tail. Its task ends when it is dropped.
     pub fn tail(&self, from: Offset, follow: bool) -> Tailer {
-        Tailer::new(self.clone(), from, follow)
+        Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow)
+    }
+
+    /// As [`Client::tail`] without `follow`, but asks the leader first. For short reads that must be quick: a follower that has just
+    /// returned answers only once it has caught up.
+    pub fn tail_at_leader(&self, from: Offset) -> Tailer {
+        let leader = self.inner.nodes.configured_leader();
+        let first = leader.unwrap_or_else(|| self.inner.node_for_tail());
+        Tailer::new(self.clone(), first, from, false)
     }
 
     /// Tells every node how far a replay's replicas are, and which are known to differ from the journal. Best effort: failures are not

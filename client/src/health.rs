@@ -78,6 +78,11 @@ impl Health {
         self.leader = Some(leader);
     }
 
+    /// The node that is thought to lead.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        self.leader
+    }
+
     /// The node said that it is not the leader.
     pub(crate) fn not_leader(&mut self, node: usize) {
         if self.leader == Some(node) {

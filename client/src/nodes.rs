@@ -140,6 +140,11 @@ impl Nodes {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The node that is thought to lead, if it is a configured one.
+    pub(crate) fn configured_leader(&self) -> Option<usize> {
+        self.health().leader().filter(|node| *node < self.len())
+    }
+
     /// The next step of `hunt`.
     pub(crate) fn next(&self, hunt: &mut Hunt) -> Next {
         hunt.next(&self.health(), self.env.now())

@@ -14,6 +14,8 @@ use tonic::{Code, Streaming};
 
 /// How often a node that can't tell of changes is asked.
 const ASK_EVERY: Duration = Duration::from_millis(500);
+/// The longest pause while no node tells of the writer. A cell can't pass clients on meanwhile.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Follows the journal's writer. While no node can tell, it tries for ever.
 pub struct WriterWatch {
@@ -31,7 +33,7 @@ impl Client {
         let nodes = self.inner.nodes.len();
         WriterWatch {
             health: Health::new(nodes, self.inner.node_for_tail()),
-            hunt: self.inner.nodes.hunt(Want::Any),
+            hunt: self.inner.nodes.hunt(Want::Leader),
             stream: None,
             asks: false,
             client: self.clone(),
@@ -155,9 +157,13 @@ impl WriterWatch {
 
     async fn open(&mut self) {
         let inner = &self.client.inner;
+        // All nodes refuse during an election, and stay masked long after it. The client's other requests find the new leader sooner.
+        if let Some(leader) = inner.nodes.configured_leader() {
+            self.health.leader_is(leader);
+        }
         let node = match self.hunt.next(&self.health, inner.env.now()) {
             Next::Node(node) => node,
-            Next::Pause(pause) => return inner.env.sleep(pause).await,
+            Next::Pause(pause) => return inner.env.sleep(pause.min(PAUSE_MAX)).await,
         };
         let request = v1::WatchWriterRequest {
             cluster_id: inner.cluster_id(),

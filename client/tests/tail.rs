@@ -289,3 +289,16 @@ async fn a_slow_consumer_is_not_taken_for_a_silent_node() {
     assert_eq!(bytes, written(3000));
     assert_eq!(fake.calls("tail").len(), 1);
 }
+
+#[tokio::test]
+async fn a_tail_at_the_leader_asks_no_follower() {
+    let fake = journal(3, 10).await;
+    fake.change(|s| s.leader = Some(2));
+    let client = fake.client();
+    client.describe(Duration::from_secs(10)).await.unwrap();
+    for _ in 0..3 {
+        let mut tailer = client.tail_at_leader(offset(0));
+        assert_eq!(read(&mut tailer, 0, written(10).len()).await, written(10));
+    }
+    assert_eq!(fake.calls("tail"), [2, 2, 2]);
+}

@@ -37,11 +37,12 @@ pub struct Tailer {
 }
 
 impl Tailer {
-    pub(crate) fn new(client: Client, from: Offset, follow: bool) -> Self {
+    /// A tail that asks the node `first` before the others.
+    pub(crate) fn new(client: Client, first: usize, from: Offset, follow: bool) -> Self {
         let (sender, items) = mpsc::channel(EVENTS_AHEAD_MAX);
         let room = Arc::new(Semaphore::new(TAIL_PREFETCH_BYTES));
         let env = client.inner.env.clone();
-        let task = env.spawn(Reader::new(client, from, follow, sender, Arc::clone(&room)).run());
+        let task = env.spawn(Reader::new(client, first, from, follow, sender, Arc::clone(&room)).run());
         Tailer {
             items,
             room,

@@ -104,13 +104,13 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(
         client: Client,
+        first: usize,
         from: Offset,
         follow: bool,
         items: mpsc::Sender<Item>,
         room: Arc<Semaphore>,
     ) -> Self {
         let nodes = client.inner.nodes.len();
-        let first = client.inner.node_for_tail();
         Reader {
             follow,
             verifier: Verifier::new(from),

@@ -78,7 +78,7 @@ pub async fn compare(
 
 /// The journal's bytes from `from` to `to`, or from where it begins, if that is later.
 async fn journal_bytes(client: &Client, mut from: Offset, to: Offset) -> Result<Bytes, OverlapError> {
-    let mut tail = client.tail(from, false);
+    let mut tail = client.tail_at_leader(from);
     let mut len = to.since(from).unwrap_or(0) as usize;
     let mut bytes = BytesMut::with_capacity(len);
     while bytes.len() < len {
@@ -91,7 +91,7 @@ async fn journal_bytes(client: &Client, mut from: Offset, to: Offset) -> Result<
                 bytes.clear();
                 from = beginning.min(to);
                 len = to.since(from).unwrap_or(0) as usize;
-                tail = client.tail(from, false);
+                tail = client.tail_at_leader(from);
             }
             Err(e) => return Err(OverlapError::NotRead(e.to_string())),
         }

@@ -8,7 +8,7 @@ mod page;
 mod programs;
 
 use net::{CELLS, Host, NODES, all};
-use programs::{Name, Programs, SERVER, endpoints};
+use programs::{Name, Programs, SERVER, are_well, endpoints};
 use redoubt_tests::{Dice, Did, Operation, Server, eventually, is_linearizable, redoubt};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -36,6 +36,10 @@ enum Fault {
     CutOff(Host),
     /// What the first sends does not reach the others.
     Unheard(Host, Vec<Host>),
+    /// What the others send does not reach the first.
+    Deaf(Host, Vec<Host>),
+    /// Both at once.
+    Parted(Host, Vec<Host>),
     Slow(Host),
 }
 
@@ -50,13 +54,19 @@ impl Fault {
         } else {
             6_000
         };
-        match dice.roll(9) {
+        let (one, others) = match dice.roll(3) {
+            0 => (cell, NODES.to_vec()),
+            1 => (cell, vec![other]),
+            _ => (host, all().filter(|other| *other != host).collect()),
+        };
+        match dice.roll(10) {
             0 | 1 => Fault::KillHost(host),
             2 => Fault::KillProgram(program),
             3 | 4 => Fault::Pause(program, Duration::from_millis(300 + dice.roll(longest))),
             5 => Fault::CutOff(host),
-            6 => Fault::Unheard(cell, NODES.to_vec()),
-            7 => Fault::Unheard(cell, vec![other]),
+            6 => Fault::Unheard(one, others),
+            7 => Fault::Deaf(one, others),
+            8 => Fault::Parted(one, others),
             _ => Fault::Slow(host),
         }
     }
@@ -75,6 +85,11 @@ impl Fault {
             }
             Fault::CutOff(host) => host.cut_off(),
             Fault::Unheard(host, others) => others.iter().for_each(|other| host.is_not_heard_by(*other)),
+            Fault::Deaf(host, others) => others.iter().for_each(|other| other.is_not_heard_by(*host)),
+            Fault::Parted(host, others) => {
+                Fault::Unheard(*host, others.clone()).strike(programs);
+                Fault::Deaf(*host, others.clone()).strike(programs);
+            }
             Fault::Slow(host) => {
                 // Not every kernel delays what is sent; then the host itself is slow.
                 if host.slow_down().is_err() {
@@ -89,6 +104,7 @@ impl Fault {
         match self {
             Fault::Pause(name, _) => programs.signal(name, Signal::CONT),
             Fault::CutOff(host) | Fault::Unheard(host, _) | Fault::Slow(host) => host.heal(),
+            Fault::Deaf(..) | Fault::Parted(..) => all().for_each(Host::heal),
             Fault::KillHost(_) | Fault::KillProgram(_) => {}
         }
     }
@@ -190,10 +206,16 @@ impl Histories {
         answered
     }
 
-    /// Every register's history so far has an order that explains it.
-    fn assert_linearizable(&self) -> usize {
+    /// Reads the registers of `round` through either cell. Then each one's history must have an order that explains it.
+    fn assert_linearizable(&self, round: u64) -> usize {
         let mut count = 0;
-        for (register, operations) in &*self.all.lock().unwrap() {
+        for register in (0..REGISTERS).map(|register| format!("r{round}:{register}")) {
+            for cell in 0..2 {
+                let mut client = Client { conn: None, cell };
+                let read = (0..20).any(|_| self.operate(&mut client, &register, false));
+                assert!(read, "{register} can't be read");
+            }
+            let operations = &self.all.lock().unwrap()[&register];
             count += operations.len();
             assert!(
                 is_linearizable(operations),
@@ -285,7 +307,7 @@ async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
     println!("HOSTS_SEED={seed} HOSTS_ROUNDS={rounds}");
     net::build();
     let mut programs = Programs::start().await;
-    programs.are_well().await;
+    are_well().await;
     let (mut dice, histories) = (Dice::new(seed, 0), Histories::new());
     for round in 0..rounds {
         let clients = Clients::start(&histories, round, seed);
@@ -304,7 +326,7 @@ async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
         tokio::time::sleep(lasting).await;
         faults.iter().for_each(|fault| fault.heal(&programs));
         programs.revive();
-        let well = tokio::time::timeout(2 * SOON, programs.are_well()).await;
+        let well = tokio::time::timeout(2 * SOON, are_well()).await;
         assert!(
             well.is_ok(),
             "HOSTS_SEED={seed}: nobody serves again after {faults:?}\n{}",
@@ -312,23 +334,16 @@ async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
         );
         tokio::time::sleep(Duration::from_millis(300)).await;
         clients.end().await;
-        // Through either cell the last value is read.
-        let last = histories.clone();
-        let read = move || {
-            for cell in 0..2 {
-                let mut client = Client { conn: None, cell };
-                for register in 0..REGISTERS {
-                    let read =
-                        (0..20).any(|_| last.operate(&mut client, &format!("r{round}:{register}"), false));
-                    assert!(read, "r{round}:{register} can't be read");
-                }
-            }
-        };
-        tokio::task::spawn_blocking(read).await.unwrap();
-        let count = histories.assert_linearizable();
-        println!("  {count} operations, linearizable");
-        if round % 10 == 9 || round + 1 == rounds {
-            assert_equal_to_the_journal().await;
-        }
+        let count = tokio::task::block_in_place(|| histories.assert_linearizable(round));
+        assert_equal_to_the_journal().await;
+        println!("  {count} operations, linearizable; the servers equal the journal");
     }
+    // No later fault has undone an earlier round.
+    let again = || {
+        (0..rounds)
+            .map(|round| histories.assert_linearizable(round))
+            .sum()
+    };
+    let count: usize = tokio::task::block_in_place(again);
+    println!("{rounds} rounds, {count} operations, nothing lost");
 }

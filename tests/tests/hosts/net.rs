@@ -80,7 +80,7 @@ impl Host {
 
     /// What it sends to `other` is lost; it still hears it.
     pub(super) fn is_not_heard_by(self, other: Host) {
-        self.inside(&format!("{IP} route add blackhole {}/32", other.address()))
+        self.inside(&format!("{IP} route replace blackhole {}/32", other.address()))
             .unwrap();
     }
 

@@ -1,6 +1,7 @@
 //! docs/high-availability.md, followed word for word: five hosts, and the one that serves is killed.
 
 use super::net::{self, CELLS, Host, IP, NODES, all};
+use super::programs::are_well;
 use redoubt_tests::{Program, binary, eventually, redoubt_in};
 use std::path::Path;
 use std::process::Command;
@@ -31,7 +32,7 @@ fn type_on(host: Host, endpoints: &str, command: &str, log: &Path) -> Program {
     let programs = binary("redoubt");
     let programs = programs.parent().unwrap().display();
     let typed = format!(
-        "mount -t tmpfs tmpfs /var/lib && mkdir /var/lib/redoubt /var/lib/redoubt-folds && cd /var/lib/redoubt && \
+        "mount -t tmpfs tmpfs /var/lib && mkdir /var/lib/redoubt && cd /var/lib/redoubt && \
          export REDOUBT_ENDPOINTS={endpoints} PATH={programs}:$PATH && exec {command}"
     );
     let private = [
@@ -71,10 +72,14 @@ async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
         let command = said("redoubt-journal", &[("journal-1", &name), ("10.0.0.3", &address)]);
         nodes.push(type_on(node, endpoints, &command, &logs.path().join(name)));
     }
-    let bootstrap = said("redoubt bootstrap", &[]);
-    let words: Vec<_> = bootstrap.split_whitespace().skip(1).collect();
-    let (code, out, err) = redoubt_in(&[("REDOUBT_ENDPOINTS", endpoints.to_owned())], &words).await;
-    assert_eq!(code, 0, "{out}{err}");
+    let typed = async |command: &str| {
+        let line = said(command, &[]);
+        let words: Vec<_> = line.split_whitespace().skip(1).collect();
+        let (code, out, err) = redoubt_in(&[("REDOUBT_ENDPOINTS", endpoints.to_owned())], &words).await;
+        assert_eq!(code, 0, "{line}: {out}{err}");
+        out
+    };
+    typed("redoubt bootstrap").await;
 
     let mut cells = Vec::new();
     for (cell, address) in CELLS.into_iter().zip(["10.0.0.1", "10.0.0.2"]) {
@@ -99,8 +104,14 @@ async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
     })
     .await;
 
-    let (_, events, _) = redoubt_in(&[("REDOUBT_ENDPOINTS", endpoints.to_owned())], &["status"]).await;
-    let serving = events.lines().find_map(|line| line.trim().strip_prefix("writer"));
+    are_well().await;
+    let handed_over = typed("redoubt failover").await;
+    are_well().await;
+    let events = typed("redoubt events").await;
+    assert!(events.contains("epoch 2"), "{handed_over}{events}");
+
+    let status = typed("redoubt status").await;
+    let serving = status.lines().find_map(|line| line.trim().strip_prefix("writer"));
     let serving = serving.unwrap().trim().chars().next().unwrap().to_string();
     let (killed, left): (Vec<_>, Vec<_>) = cells.into_iter().partition(|(cell, _)| cell.name == serving);
     for (_, programs) in killed {
@@ -108,7 +119,7 @@ async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
             program.kill().await;
         }
     }
-    let get = format!("redis-cli -h {} get greeting", left[0].0.address());
+    let get = said("redis-cli -h 10.0.0.2 get", &[("10.0.0.2", &left[0].0.address())]);
     eventually("the other host's answer", SOON, || async {
         match redis_cli(&get) {
             said if said == "hello" => Ok(()),

@@ -195,32 +195,31 @@ impl Programs {
         };
         self.running.iter().map(end).collect()
     }
+}
 
-    /// Waits until every node and both cells are well: one serves, and the other could.
-    pub(super) async fn are_well(&self) {
-        let endpoints = endpoints();
-        eventually("all hosts to be well", SOON, || async {
-            let (_, out, err) = redoubt(&["status", "--endpoints", &endpoints, "--output", "json"]).await;
-            let status: serde_json::Value =
-                serde_json::from_str(&out).map_err(|e| format!("{e}: {out}{err}"))?;
-            let list = |name: &str| status[name].as_array().cloned().unwrap_or_default();
-            let nodes = list("nodes")
-                .iter()
-                .filter(|n| n["follows"] == "level" && n["error"].is_null())
-                .count();
-            let fresh = |cell: &&serde_json::Value| cell["age_ms"].as_u64().is_some_and(|age| age < 1500);
-            let cells = list("cells");
-            let writes = cells.iter().filter(fresh).filter(|c| c["writes"] == true).count();
-            let stands_by = cells
-                .iter()
-                .filter(fresh)
-                .filter(|c| c["writes"] == false && c["unfit"].is_null())
-                .count();
-            match (nodes, writes, stands_by) {
-                (3, 1, 1) => Ok(()),
-                counts => Err(format!("{counts:?} of nodes, writers and standbys: {out}")),
-            }
-        })
-        .await;
-    }
+/// Waits until every node and both cells are well: one serves, and the other could.
+pub(super) async fn are_well() {
+    let endpoints = endpoints();
+    eventually("all hosts to be well", SOON, || async {
+        let (_, out, err) = redoubt(&["status", "--endpoints", &endpoints, "--output", "json"]).await;
+        let status: serde_json::Value = serde_json::from_str(&out).map_err(|e| format!("{e}: {out}{err}"))?;
+        let list = |name: &str| status[name].as_array().cloned().unwrap_or_default();
+        let nodes = list("nodes")
+            .iter()
+            .filter(|n| n["follows"] == "level" && n["error"].is_null())
+            .count();
+        let fresh = |cell: &&serde_json::Value| cell["age_ms"].as_u64().is_some_and(|age| age < 1500);
+        let cells = list("cells");
+        let writes = cells.iter().filter(fresh).filter(|c| c["writes"] == true).count();
+        let stands_by = cells
+            .iter()
+            .filter(fresh)
+            .filter(|c| c["writes"] == false && c["unfit"].is_null())
+            .count();
+        match (nodes, writes, stands_by) {
+            (3, 1, 1) => Ok(()),
+            counts => Err(format!("{counts:?} of nodes, writers and standbys: {out}")),
+        }
+    })
+    .await;
 }

@@ -106,6 +106,11 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, env = "REDOUBT_ADVERTISE")]
     pub advertise: Option<String>,
 
+    /// Where other cells pass their clients on to this one, over TLS with the cluster's certificates. All cells must use the same port,
+    /// each on the host that it advertises. Without it, cells pass clients on to each other's plain port.
+    #[arg(long, value_name = "HOST:PORT", requires = "cluster_ca", value_parser = parse_address)]
+    pub peer_listen: Option<String>,
+
     /// The cell's name, for people: it stands in the journal's status as the writer's.
     #[arg(long, default_value = "cell-1", env = "REDOUBT_NAME")]
     pub name: String,
@@ -264,13 +269,18 @@ impl Config {
     /// Where clients of other cells reach this one; `listened` is where it listens.
     pub fn reached_at(&self, listened: &str) -> Option<String> {
         let own = || {
+            let listen = match self.listens_plainly() {
+                true => &self.listen,
+                // Other cells can't pass clients on to a TLS port, but they need only its host to find the peer port.
+                false => self.peer_listen.as_ref().and(self.tls_listen.as_ref())?,
+            };
             // What was bound, so that port 0 is known; the host as it was said, which may be a name.
-            let (host, _) = self.listen.rsplit_once(':')?;
+            let (host, _) = listen.rsplit_once(':')?;
             let (_, port) = listened.rsplit_once(':')?;
             // On this machine alone only where the journal is there too.
             let is_local = |address: &String| is_loopback(host_of(address));
-            let is_reached = !is_local(&self.listen) || self.endpoints.iter().all(is_local);
-            (self.listens_plainly() && !is_for_all(host) && is_reached).then(|| format!("{host}:{port}"))
+            let is_reached = !is_local(listen) || self.endpoints.iter().all(is_local);
+            (!is_for_all(host) && is_reached).then(|| format!("{host}:{port}"))
         };
         self.advertise.clone().or_else(own)
     }

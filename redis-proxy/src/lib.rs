@@ -38,6 +38,7 @@ mod metrics;
 pub mod fuzz;
 
 use cells::health::Health;
+use cells::peer::PeerPort;
 use cells::sentinel::Sentinel;
 use cells::stale::StaleReads;
 use client::Options;
@@ -102,7 +103,12 @@ async fn run_until(
     let upstream = config
         .upstream(&env, upstream_net.clone())
         .map_err(Error::Config)?;
-    let listener = client::front::listen(&config, tls.as_ref(), &env)
+    let peer_port = config.peer_listen.as_ref();
+    let peer_port = peer_port
+        .map(|at| PeerPort::new(&env, at, &config.cluster_tls))
+        .transpose();
+    let peer_port = peer_port.map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
+    let listener = client::front::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
         .await
         .map_err(|(address, source)| Error::Listen { address, source })?;
     let _reading = env.spawn(read_again(hangups, tls, upstream_net));
@@ -132,7 +138,10 @@ async fn run_until(
     };
     let journal = Client::new(env.clone(), journal);
     let stale_readers = config.stale_reads.is_some().then(|| config.take_stale_readers());
-    let options = Options::from(&config);
+    let options = Options {
+        peer_port,
+        ..Options::from(&config)
+    };
     let reached_at = config.reached_at(&address);
     if reached_at.is_none() {
         tracing::warn!(

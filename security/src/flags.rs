@@ -69,19 +69,29 @@ impl ClusterTls {
         Some((self.cluster_ca.clone()?, identity))
     }
 
-    /// `env`, with connections to journal nodes over TLS if that is what was said.
+    /// A network that shows this program's certificate and trusts the cluster's authority; `None` without TLS.
     ///
     /// # Errors
     /// What is wrong with which file.
-    pub fn towards_nodes(&self, env: &Env) -> io::Result<Env> {
+    pub fn net(&self, env: &Env) -> io::Result<Option<TlsNet>> {
         let Some((ca, identity)) = self.files() else {
-            return Ok(env.clone());
+            return Ok(None);
         };
         let files = ClientFiles {
             ca,
             identity: Some(identity),
         };
-        let net = TlsNet::new(Arc::clone(env.net()), Arc::clone(env.files()), files, None)?;
+        TlsNet::new(Arc::clone(env.net()), Arc::clone(env.files()), files, None).map(Some)
+    }
+
+    /// `env`, with connections to journal nodes over TLS if that is what was said.
+    ///
+    /// # Errors
+    /// What is wrong with which file.
+    pub fn towards_nodes(&self, env: &Env) -> io::Result<Env> {
+        let Some(net) = self.net(env)? else {
+            return Ok(env.clone());
+        };
         // A cell's certificate is for its host as well; whoever has it is no node yet.
         let net = net.demanding(Arc::new(|shown| match Caller::of(shown)? {
             node if node.may(Role::Node) => Ok(()),

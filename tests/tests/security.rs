@@ -1,5 +1,7 @@
 //! TLS between Redoubt's own programs: who may do what to a journal, by certificate.
 
+mod between_cells;
+
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_env::net::Net;

@@ -3,6 +3,7 @@
 //! What is known here decides only where clients are sent and who is asked first. Who may write is decided by the journal's epochs.
 
 pub(crate) mod health;
+pub mod peer;
 mod port;
 pub(crate) mod report;
 pub(crate) mod sentinel;

@@ -115,10 +115,16 @@ async fn moved(known: &mut watch::Receiver<Whereabouts>, to: &Elsewhere) {
 
 /// A connection to a cell that has answered the word, and what came behind its answer.
 async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<dyn Conn>, BytesMut)> {
-    let connecting = common.env.net().connect(&to.address);
+    let peer_port = common.options.peer_port.as_ref();
+    let connecting = async {
+        match peer_port {
+            Some(port) => port.connect(&to.address).await,
+            None => common.env.net().connect(&to.address).await,
+        }
+    };
     let connected = common.env.timeout(CONNECT_DEADLINE, connecting).await;
     let mut conn = connected.map_err(io::Error::other)??;
-    if common.options.proxy_protocol {
+    if common.options.proxy_protocol || peer_port.is_some() {
         conn.write_all(header_of(peer).as_bytes()).await?;
     }
     conn.write_all(WORD).await?;

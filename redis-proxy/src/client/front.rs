@@ -1,6 +1,7 @@
-//! Where clients connect: in the clear, over TLS, behind a load balancer.
+//! Where clients connect: in the clear, over TLS, behind a load balancer, through another cell.
 
 use super::proxied::read_header;
+use crate::cells::peer::PeerPort;
 use crate::config::Config;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
@@ -15,6 +16,7 @@ use std::io;
 pub async fn listen(
     config: &Config,
     tls: Option<&TlsServer>,
+    peer_port: Option<&PeerPort>,
     env: &Env,
 ) -> Result<Box<dyn Listener>, (String, io::Error)> {
     let plain = config.listens_plainly().then_some((&config.listen, None));
@@ -31,6 +33,15 @@ pub async fn listen(
             Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
             None => listener,
         });
+    }
+    if let Some(port) = peer_port {
+        let at = &port.address;
+        let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
+        tracing::info!(
+            address = listener.local_addr(),
+            "takes the clients of other cells over TLS"
+        );
+        all.push(Box::new(Prepared::new(env.clone(), listener, port.prepare())));
     }
     Ok(Box::new(Listeners::new(all)))
 }

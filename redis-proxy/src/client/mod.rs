@@ -22,7 +22,7 @@ pub mod peers;
 pub mod places;
 pub(crate) mod presence;
 mod protocol;
-mod proxied;
+pub(crate) mod proxied;
 pub mod redacted;
 pub mod replies;
 pub mod requests;
@@ -31,6 +31,7 @@ mod ties;
 mod turn;
 pub mod wait;
 
+use crate::cells::peer::PeerPort;
 use crate::cells::whereabouts::{Elsewhere, Whereabouts};
 use crate::config::Config;
 use crate::session::Session;
@@ -55,7 +56,7 @@ const DRAIN_LISTENS: Duration = Duration::from_millis(1);
 const TOO_MANY: &str = "ERR max number of clients reached";
 
 /// What clients are served with.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// How long a reply is held, or a new connection waits for a session, before the connection is closed.
     pub release_deadline: Duration,
@@ -69,6 +70,8 @@ pub struct Options {
     pub clean_reads: bool,
     /// Whether connections to cells begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
+    /// How other cells are reached over TLS; `None`: at their plain port.
+    pub peer_port: Option<PeerPort>,
 }
 
 impl From<&Config> for Options {
@@ -80,6 +83,7 @@ impl From<&Config> for Options {
             fence_failing_max: config.release_deadline(),
             clean_reads: config.clean_reads,
             proxy_protocol: config.proxy_protocol,
+            peer_port: None,
         }
     }
 }
@@ -145,7 +149,7 @@ pub async fn serve(
     let common = Arc::new(Common {
         serving,
         whereabouts,
-        options,
+        options: options.clone(),
         draining,
         marker_prefix,
         door: watch::Sender::new(None),

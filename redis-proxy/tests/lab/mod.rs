@@ -208,6 +208,7 @@ impl Lab {
             fence_failing_max: plan.fence_failing_max,
             clean_reads: plan.clean_reads,
             proxy_protocol: false,
+            peer_port: None,
         };
         // The only cell there is.
         let (_, whereabouts) = watch::channel(Whereabouts::new(HolderId::new(1).unwrap(), None));

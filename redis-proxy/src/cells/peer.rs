@@ -1,0 +1,71 @@
+//! TLS between cells: the port on which a cell takes the clients that other cells pass on.
+//!
+//! Both sides show their cluster certificate, and both demand the role `writer`. Inside TLS a header of the PROXY protocol names the
+//! client. All cells use the same port, so the journal need not know it. A cell that has this port never falls back to a plain one.
+
+use crate::client::proxied::read_header;
+use redoubt_env::Env;
+use redoubt_env::net::tls::{TlsNet, TlsServer};
+use redoubt_env::net::{Conn, Net, Prepare};
+use redoubt_security::{Caller, ClusterTls, Role};
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// Both ends of TLS between cells. Cheap to clone.
+#[derive(Clone)]
+pub struct PeerPort {
+    /// Where this cell listens, `host:port`.
+    pub(crate) address: String,
+    pub(crate) server: TlsServer,
+    pub(crate) net: TlsNet,
+}
+
+impl PeerPort {
+    /// Reads the certificates.
+    pub(crate) fn new(env: &Env, address: &str, tls: &ClusterTls) -> io::Result<Self> {
+        let Some((server, net)) = tls.of_node(env)?.zip(tls.net(env)?) else {
+            return Err(io::Error::other("it needs --cluster-ca"));
+        };
+        Ok(PeerPort {
+            address: address.to_owned(),
+            server,
+            net: net.demanding(Arc::new(demand_cell)),
+        })
+    }
+
+    /// Connects to the cell whose clients' address is `advertised`. The caller sets the deadline.
+    pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
+        let (host, _) = advertised.rsplit_once(':').unwrap_or_default();
+        let (_, port) = self.address.rsplit_once(':').unwrap_or_default();
+        let address = format!("{host}:{port}");
+        let connected = self.net.connect(&address).await;
+        connected.map_err(|e| io::Error::new(e.kind(), format!("its peer port {address}: {e}")))
+    }
+
+    /// What happens on an accepted connection before its first command.
+    pub(crate) fn prepare(&self) -> Prepare {
+        let server = self.server.clone();
+        Box::new(move |conn, cell| {
+            let accepting = server.accept_known(conn);
+            Box::pin(async move {
+                let (mut conn, shown) = accepting.await?;
+                demand_cell(&shown.unwrap_or_default())?;
+                let client = read_header(&mut conn).await?;
+                Ok((conn, client.map_or(cell, |client| client.to_string())))
+            })
+        })
+    }
+}
+
+impl fmt::Debug for PeerPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PeerPort").field(&self.address).finish()
+    }
+}
+
+fn demand_cell(certificate: &[u8]) -> io::Result<()> {
+    match Caller::of(certificate)? {
+        cell if cell.may(Role::Writer) => Ok(()),
+        other => Err(io::Error::other(format!("{other}; a cell needs the role writer"))),
+    }
+}

@@ -1,0 +1,71 @@
+//! A standby passes its clients on over TLS, and only cells get in that way.
+
+use super::{SOON, certs};
+use redoubt_env::Env;
+use redoubt_env::net::Net;
+use redoubt_tests::{DevCluster, Options, Program, eventually, free_port};
+use std::io;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+/// The first line of the answer to `request`; empty if the connection is closed without one.
+async fn ask(net: &dyn Net, address: &str, request: &str) -> io::Result<String> {
+    let mut conn = BufReader::new(net.connect(address).await?);
+    conn.write_all(request.as_bytes()).await?;
+    let mut line = String::new();
+    conn.read_line(&mut line).await?;
+    Ok(line.trim_end().to_owned())
+}
+
+#[tokio::test]
+async fn clients_are_passed_on_over_tls_and_only_by_cells() {
+    let cluster = DevCluster::start(Options {
+        tls: true,
+        cells: 2,
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    let hosts = ["127.0.0.2", "127.0.0.3"];
+    let wanted = ["--cell", hosts[0], "--cell", hosts[1], "--reader", "reporting"];
+    certs(&cluster.dir.join("tls"), &wanted).await;
+    cluster.dev("stop", "proxy-1").await;
+    cluster.dev("stop", "proxy-2").await;
+
+    // Nothing listens where the cells advertise, so the peer port is the only way from one to the other.
+    let (port, peer_port, closed) = (free_port(), free_port(), free_port());
+    let mut proxies = Vec::new();
+    for (n, host) in (1..).zip(hosts) {
+        let line = format!(
+            "--name cell-{n} --listen {host}:{port} --advertise {host}:{closed} --peer-listen {host}:{peer_port} \
+             --upstream 127.0.0.1:{} --replay 127.0.0.1:{} --endpoints {}",
+            cluster.port(&format!("master-{n}")),
+            cluster.port(&format!("replay-{n}")),
+            cluster.endpoints().join(","),
+        );
+        let args: Vec<_> = line.split(' ').collect();
+        let tls = cluster.certificate(&format!("cell-{host}")).variables();
+        let log = cluster.dir.join(format!("proxy-{n}/with-peer-port.log"));
+        proxies.push(Program::start_in(&tls, "redoubt-proxy", &args, &log));
+    }
+    let env = Env::real();
+    for host in hosts {
+        let (address, request) = (format!("{host}:{port}"), format!("SET {host} written\r\n"));
+        eventually("a write through this cell", SOON, || async {
+            match ask(&**env.net(), &address, &request).await {
+                Ok(answer) if answer == "+OK" => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
+
+    let address = format!("{}:{peer_port}", hosts[0]);
+    let showing = |whose: &str| cluster.certificate(whose).net(&env).unwrap().unwrap();
+    let strangers: [&dyn Net; 3] = [&showing("reporting"), &showing("node"), &**env.net()];
+    for net in strangers {
+        let answer = ask(net, &address, "PROXY UNKNOWN\r\nFLUSHALL\r\n").await;
+        assert_ne!(answer.unwrap_or_default(), "+OK");
+    }
+    let keys = ask(&showing("cell"), &address, "PROXY UNKNOWN\r\nDBSIZE\r\n").await;
+    assert_eq!(keys.unwrap(), ":2");
+}

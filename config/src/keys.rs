@@ -90,11 +90,26 @@ pub(crate) fn is_shared(key: &str) -> bool {
 
 /// Gives each flag that is a key a variable, where it has none.
 pub(crate) fn with_variables(command: Command, program: Program) -> Command {
-    let command = command.mut_args(|arg| match program.key(&arg).map(|key| program.variable(key)) {
+    let command = command.mut_args(|arg| match variable_for(&arg, program) {
         Some(variable) if arg.get_env().is_none() => arg.env(variable),
         _ => arg,
     });
     command.mut_subcommands(|sub| with_variables(sub, program))
+}
+
+/// A flag's variable. A renamed flag uses the variable of its older name if only that one is set.
+fn variable_for(arg: &Arg, program: Program) -> Option<String> {
+    let key = program.key(arg)?;
+    let names = std::iter::once(key).chain(arg.get_all_aliases().unwrap_or_default());
+    let set = names
+        .map(|name| program.variable(name))
+        .find(|variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty()));
+    set.or_else(|| Some(program.variable(key)))
+}
+
+/// Whether `key` is the flag's name, or an older name of it.
+pub(crate) fn is_named(arg: &Arg, key: &str) -> bool {
+    arg.get_long() == Some(key) || arg.get_all_aliases().is_some_and(|older| older.contains(&key))
 }
 
 /// Leaves out variables that are set to nothing, as those of containers often are: they count as not set.
@@ -130,7 +145,7 @@ pub(crate) fn all(command: &Command, program: Program) -> Vec<&Arg> {
 /// What is wrong with the part of a file that is for this program: other programs' tables are theirs to check.
 pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<String> {
     let keys = all(command, program);
-    let find = |key: &str| keys.iter().find(|arg| arg.get_long() == Some(key));
+    let find = |key: &str| keys.iter().find(|arg| is_named(arg, key));
     let mut problems = Vec::new();
     for (table, line) in &file.tables {
         if !Program::ALL.iter().any(|p| p.table() == table) {
@@ -143,7 +158,9 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
             continue;
         }
         problems.extend(match find(&entry.key) {
-            Some(arg) if is_own || is_shared(&entry.key) => refusal(entry, arg),
+            Some(arg) if is_own || is_shared(&entry.key) => {
+                repetition(file, entry, arg).or_else(|| refusal(entry, arg))
+            }
             None if !is_own && is_shared(&entry.key) => None,
             Some(_) => Some(format!(
                 "{:?} in line {} is for {} alone: it belongs below a line [{}]",
@@ -162,6 +179,20 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
         });
     }
     problems
+}
+
+/// Refuses a key that its table has already set under another name.
+fn repetition(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
+    let is_same = |other: &&Entry| other.table == entry.table && is_named(arg, &other.key);
+    let first = file
+        .entries
+        .iter()
+        .find(is_same)
+        .filter(|first| *first != entry)?;
+    Some(format!(
+        "{:?} in line {} is another name for {:?} in line {}: keep one of them",
+        entry.key, entry.line, first.key, first.line
+    ))
 }
 
 fn unknown_key<'a>(entry: &Entry, known: impl Iterator<Item = &'a str>) -> String {

@@ -14,7 +14,7 @@
 
 use crate::FILE_VARIABLE;
 use crate::file::{Entry, File};
-use crate::keys::Program;
+use crate::keys::{Program, is_named};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, Id};
@@ -87,7 +87,7 @@ impl Given {
         given.extend(variables);
         let mut added = Vec::new();
         for arg in self.command.get_arguments() {
-            let Some(entry) = program.key(arg).and_then(|key| entry_for(key, program, file)) else {
+            let Some(entry) = program.key(arg).and_then(|_| entry_for(arg, program, file)) else {
                 continue;
             };
             let is_given = given
@@ -130,11 +130,11 @@ fn is_off(arg: &Arg) -> bool {
 }
 
 /// What a file says of a key: the program's own table wins over what all programs share.
-pub(crate) fn entry_for<'a>(key: &str, program: Program, file: &'a File) -> Option<&'a Entry> {
+pub(crate) fn entry_for<'a>(arg: &Arg, program: Program, file: &'a File) -> Option<&'a Entry> {
     let of = |table: Option<&str>| {
         file.entries
             .iter()
-            .find(|entry| entry.key == key && entry.table.as_deref() == table)
+            .find(|entry| is_named(arg, &entry.key) && entry.table.as_deref() == table)
     };
     of(Some(program.table())).or_else(|| of(None))
 }

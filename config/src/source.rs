@@ -1,9 +1,9 @@
 //! The file that a process was started with, and what has become of it since.
 
-use crate::file::{Entry, File};
+use crate::file::File;
 use crate::keys::{self, Program};
 use crate::layers::entry_for;
-use clap::Command;
+use clap::{Arg, Command};
 use std::path::PathBuf;
 
 /// Where a running program's settings came from.
@@ -13,18 +13,16 @@ pub struct Source {
     program: Program,
     /// As it was at the start.
     file: File,
-    keys: Vec<String>,
+    command: Command,
 }
 
 impl Source {
     pub(crate) fn new(path: Option<PathBuf>, program: Program, file: File, command: &Command) -> Source {
-        let keys = keys::all(command, program).into_iter();
-        let keys = keys.filter_map(|arg| arg.get_long()).map(str::to_owned).collect();
         Source {
             path,
             program,
             file,
-            keys,
+            command: command.clone(),
         }
     }
 
@@ -55,9 +53,11 @@ impl Source {
 
     /// The program's keys that `now` sets otherwise.
     pub(crate) fn changed(&self, now: &File) -> Vec<String> {
-        let said =
-            |key: &str, file| entry_for(key, self.program, file).map(|entry: &Entry| entry.values.clone());
-        let differs = |key: &&String| said(key, &self.file) != said(key, now);
-        self.keys.iter().filter(differs).cloned().collect()
+        let values = |arg: &Arg, file| entry_for(arg, self.program, file).map(|entry| &entry.values);
+        keys::all(&self.command, self.program)
+            .into_iter()
+            .filter(|arg| values(arg, &self.file) != values(arg, now))
+            .filter_map(|arg| arg.get_long().map(str::to_owned))
+            .collect()
     }
 }

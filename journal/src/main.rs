@@ -21,73 +21,73 @@ use tracing_subscriber::EnvFilter;
 #[derive(Parser)]
 #[command(name = "redoubt-journal", version)]
 struct Args {
-    /// The node's name: a label for people, kept with its data.
+    /// The node's name. It is stored with the node's data and shown by `redoubt status`.
     #[arg(long)]
     name: String,
-    /// Where clients and peers reach it, HOST:PORT.
+    /// Address for clients and other nodes.
     #[arg(long, default_value = "127.0.0.1:7101")]
     listen: String,
-    /// Other nodes of its cluster, HOST:PORT,…: needed only when all of them listen elsewhere than when this node last ran.
+    /// Addresses of the other nodes. Needed only if all of them have moved since this node last ran.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     peers: Vec<String>,
-    /// Where monitoring may read metrics, HOST:PORT: GET /metrics, in the Prometheus text format.
+    /// Address that serves GET /metrics in the Prometheus text format.
     #[arg(long, value_name = "HOST:PORT", env = "REDOUBT_METRICS")]
     metrics: Option<String>,
-    /// A file whose only line is a token that whoever reads them has to show (Authorization: Bearer TOKEN).
+    /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
     #[arg(long, value_name = "FILE", requires = "metrics")]
     metrics_token_file: Option<PathBuf>,
-    /// Its data directory; made and formatted when it is missing or empty.
+    /// The data directory. The node creates and formats it if it is missing or empty.
     #[arg(long)]
     dir: PathBuf,
-    /// Size of one editlog file, bytes. [default: 64MiB, and less on a volume of less than 2 GiB]
-    #[arg(long, value_parser = bytes(value_parser!(u32)))]
-    segment_bytes: Option<u32>,
-    /// Memory for the newest records, bytes.
+    /// Size of one editlog. Also accepted as --segment-bytes. [default: 64MiB, and less on a volume of less than 2 GiB]
+    #[arg(long, alias = "segment-bytes", value_parser = bytes(value_parser!(u32)))]
+    editlog_bytes: Option<u32>,
+    /// Size of the memory cache for the newest records.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(Options::default().cache_bytes))]
     cache_bytes: u64,
-    /// Disk space kept in hand beyond the segment to come, for elections and leases on a full disk, bytes.
-    /// [default: 64MiB, and less on a volume of less than 2 GiB]
+    /// Disk space reserved so that elections and leases still work on a full disk. [default: 64MiB, and less on a volume of less
+    /// than 2 GiB]
     #[arg(long, value_parser = bytes(value_parser!(u64)))]
     reserve_bytes: Option<u64>,
-    /// Seconds from one time that all files are read again, to see whether they still can be, to the next.
+    /// Time between scrubs, in seconds or with a unit. A scrub reads all files to find damage.
     #[arg(long, value_parser = seconds(value_parser!(u64)), default_value = duration_shown(Options::default().scrub_every))]
     scrub_every: u64,
-    /// How fast that is done at most, bytes per second.
+    /// Maximum read rate of a scrub.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(Options::default().scrub_bytes_per_second))]
     scrub_bytes_per_second: u64,
-    /// Adjacent editlog files are merged into one of so many bytes at most; one that has more than half stays as it is. 0: never.
+    /// Maximum size of a file merged from adjacent editlogs. Files above half this size are not merged. 0 turns merging off.
     /// [default: 64MiB, and less on a volume of less than 2 GiB]
     #[arg(long, value_parser = bytes(value_parser!(u64)))]
     merge_bytes: Option<u64>,
-    /// So many are merged, or fewer that have half of --merge-bytes together.
+    /// Merge once this many files qualify, or once fewer add up to half of --merge-bytes.
     #[arg(long, default_value_t = Options::default().merge_at_files)]
     merge_at_files: usize,
-    /// Seconds from one look for files to merge to the next.
+    /// Time between checks for files to merge, in seconds or with a unit.
     #[arg(long, value_parser = seconds(value_parser!(u64)), default_value = duration_shown(Options::default().merge_every))]
     merge_every: u64,
-    /// How fast they are read and written at most, bytes per second.
+    /// Maximum read and write rate of a merge.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(Options::default().merge_bytes_per_second))]
     merge_bytes_per_second: u64,
-    /// Log entries between two checkpoints: what a start replays at most, and a few times what the index has in memory.
+    /// Write a checkpoint after this many log entries. This bounds the work at startup and the index in memory.
     #[arg(long, default_value_t = CheckpointEvery::default().entries)]
     checkpoint_every_entries: u64,
-    /// Bytes of the log between two checkpoints; what is reached first counts.
+    /// Write a checkpoint after this many bytes of log, if that comes first.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(CheckpointEvery::default().bytes))]
     checkpoint_every_bytes: u64,
-    /// A new base is made once so many bytes of the stream lie behind the last one.
-    #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(FoldAfter::default().bytes))]
-    fold_at_bytes: u64,
-    /// Or so many editlogs, whichever comes first.
-    #[arg(long, default_value_t = FoldAfter::default().editlogs)]
-    fold_at_editlogs: u64,
-    /// Seconds for which every moment of the past can be restored: older bases, and the editlogs behind them, are kept so long.
+    /// Compact once this many bytes have been written since the last base. Also accepted as --fold-at-bytes.
+    #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)), default_value = size_shown(FoldAfter::default().bytes))]
+    compact_at_bytes: u64,
+    /// Compact once this many editlogs follow the last base, if that comes first. Also accepted as --fold-at-editlogs.
+    #[arg(long, alias = "fold-at-editlogs", default_value_t = FoldAfter::default().editlogs)]
+    compact_at_editlogs: u64,
+    /// How far back a restore can go, in seconds or with a unit. Older bases and their editlogs are kept this long.
     #[arg(long, value_parser = seconds(value_parser!(u64)), default_value = duration_shown(Retention::default().age))]
     retain_seconds: u64,
-    /// But for no more than so many bytes, bases and editlogs together; the newest base and what is behind it stay in any case.
+    /// Maximum total size of retained bases and editlogs. The newest base and the editlogs after it are always kept.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(Retention::default().bytes))]
     retain_bytes: u64,
-    /// Get bases that this node lacks out of this archive, rather than from the other nodes: a directory, s3://bucket/path,
-    /// gs://bucket/path or az://container/path, as given to redoubt-replay.
+    /// Fetch missing bases from this archive instead of from other nodes: a directory, s3://bucket/path, gs://bucket/path or
+    /// az://container/path, as given to redoubt-replay.
     #[arg(long, value_name = "URL", value_parser = Archive::at)]
     archive: Option<Archive>,
     #[command(flatten)]
@@ -171,7 +171,7 @@ async fn run(args: Args, source: Source) -> Result<(), Box<dyn std::error::Error
         .ancestors()
         .find_map(|dir| Env::real().files().volume(dir).ok());
     let mut storage = volume.map_or_else(Options::default, |v| Options::fitting(v.total));
-    set(&mut storage.segment_bytes, args.segment_bytes);
+    set(&mut storage.segment_bytes, args.editlog_bytes);
     set(&mut storage.reserve_bytes, args.reserve_bytes);
     set(&mut storage.merge_bytes, args.merge_bytes);
     let storage = Options {
@@ -199,8 +199,8 @@ async fn run(args: Args, source: Source) -> Result<(), Box<dyn std::error::Error
             bytes: args.checkpoint_every_bytes.max(1),
         },
         fold_after: FoldAfter {
-            bytes: args.fold_at_bytes,
-            editlogs: args.fold_at_editlogs,
+            bytes: args.compact_at_bytes,
+            editlogs: args.compact_at_editlogs,
         },
         retention: Retention {
             age: Duration::from_secs(args.retain_seconds),

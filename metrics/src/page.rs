@@ -57,7 +57,7 @@ impl EncodeGaugeValue for Value {
 type Labels = Vec<(&'static str, String)>;
 
 /// All samples of one name.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Family {
     name: &'static str,
     help: &'static str,
@@ -119,6 +119,15 @@ impl Page {
     /// What only ever grows as long as the program runs. `_total` is put behind the name.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
         self.family(name, help, true, vec![(Vec::new(), value.into())]);
+    }
+
+    /// Repeats the metric `name` under its `older` name, which dashboards may still use.
+    pub fn alias(&mut self, name: &str, older: &'static str) {
+        let family = self.families.iter().find(|family| family.name == name).cloned();
+        self.families.extend(family.map(|family| Family {
+            name: older,
+            ..family
+        }));
     }
 
     fn family(

@@ -27,64 +27,63 @@ const STALE_READERS_MAX: usize = 4096;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "redoubt-proxy", version)]
 pub struct Config {
-    /// Where clients connect, `ip:port`; `none` if they may only do so over TLS.
+    /// Address for clients. `none` allows only TLS.
     #[arg(long, default_value = "127.0.0.1:7000", value_parser = refuse_url, env = "REDOUBT_LISTEN")]
     pub listen: String,
 
-    /// Where clients connect over TLS, `ip:port`.
+    /// Address for clients that use TLS.
     #[arg(long, requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url, env = "REDOUBT_TLS_LISTEN")]
     pub tls_listen: Option<String>,
 
-    /// The certificate that clients are shown, with what vouches for it behind it: a PEM file. It, the key and the authorities are
-    /// read again at SIGHUP.
+    /// PEM file with the certificate chain for --tls-listen.
     #[arg(long, requires = "tls_listen", env = "REDOUBT_TLS_CERT")]
     pub tls_cert: Option<PathBuf>,
 
-    /// Its key: a PEM file.
+    /// PEM file with the private key of --tls-cert.
     #[arg(long, requires = "tls_listen", env = "REDOUBT_TLS_KEY")]
     pub tls_key: Option<PathBuf>,
 
-    /// Who must have signed a client's certificate: a PEM file. Without it, clients need none.
+    /// PEM file with the CA that must have signed a client's certificate. Without it, clients need no certificate.
     #[arg(long, requires = "tls_listen", env = "REDOUBT_TLS_CLIENT_CA")]
     pub tls_client_ca: Option<PathBuf>,
 
-    /// Whether each connection of a client begins with a header of the PROXY protocol, version 1 or 2, as a load balancer sends
-    /// it. One without is closed: nobody else should be able to connect.
+    /// Require a PROXY protocol header, version 1 or 2, on each client connection. Only the load balancer should be able to reach
+    /// the port.
     #[arg(long, env = "REDOUBT_PROXY_PROTOCOL")]
     pub proxy_protocol: bool,
 
-    /// The redis-server of this cell, `host:port`, or `unix:PATH`. It must have been started with `replicaof` naming the
-    /// cell's replay, so that it can serve nothing before it holds what the journal holds.
+    /// This cell's redis-server. Start it with `replicaof` set to the cell's replay, so that it serves nothing before it has caught
+    /// up with the journal.
     #[arg(long, default_value = "127.0.0.1:7201", value_parser = refuse_url, env = "REDOUBT_UPSTREAM")]
     pub upstream: String,
 
-    /// Speaks TLS to the server, on every connection.
+    /// Use TLS on every connection to the server.
     #[arg(long, requires = "upstream_ca", env = "REDOUBT_UPSTREAM_TLS")]
     pub upstream_tls: bool,
 
-    /// Who must have signed the server's certificate: a PEM file.
+    /// PEM file with the CA that must have signed the server's certificate.
     #[arg(long, requires = "upstream_tls", env = "REDOUBT_UPSTREAM_CA")]
     pub upstream_ca: Option<PathBuf>,
 
-    /// The certificate that the server is shown, if it wants one: a PEM file.
+    /// PEM file with a client certificate, if the server requires one.
     #[arg(long, requires_all = ["upstream_tls", "upstream_key"], env = "REDOUBT_UPSTREAM_CERT")]
     pub upstream_cert: Option<PathBuf>,
 
-    /// Its key: a PEM file.
+    /// PEM file with the private key of --upstream-cert.
     #[arg(long, requires = "upstream_cert", env = "REDOUBT_UPSTREAM_KEY")]
     pub upstream_key: Option<PathBuf>,
 
-    /// The name that the server's certificate must have; the host of --upstream if nothing is said.
+    /// The name that the server's certificate must have. The default is the host of --upstream.
     #[arg(long, requires = "upstream_tls", env = "REDOUBT_UPSTREAM_SERVER_NAME")]
     pub upstream_server_name: Option<String>,
 
-    /// The user of the server that the proxy's own connections authenticate as. It needs the rights that
-    /// docs/operations.md names. Clients authenticate by themselves.
+    /// The user for the proxy's own connections to the server. docs/operations.md lists the permissions it needs. Clients
+    /// authenticate separately.
     #[arg(long, default_value = DEFAULT_USER, env = "REDOUBT_UPSTREAM_USER")]
     pub upstream_user: String,
 
-    /// A file whose only line is that user's password; else the variable REDOUBT_UPSTREAM_PASSWORD has it. With neither, the
-    /// proxy does not authenticate.
+    /// File with one line: the password of --upstream-user. The variable REDOUBT_UPSTREAM_PASSWORD can hold the password instead.
+    /// With neither, the proxy does not authenticate.
     #[arg(long, env = "REDOUBT_UPSTREAM_PASSWORD_FILE")]
     pub upstream_password_file: Option<PathBuf>,
 
@@ -96,13 +95,12 @@ pub struct Config {
     #[arg(long, value_delimiter = ',', required = true, value_parser = parse_listed_address, env = "REDOUBT_ENDPOINTS")]
     pub endpoints: Vec<String>,
 
-    /// The replay that feeds the upstream, `host:port` as the upstream reaches it: where a master that may
-    /// not serve is sent back to with REPLICAOF.
+    /// Address of this cell's replay, as the server reaches it. The proxy names it in REPLICAOF when it demotes the server.
     #[arg(long, default_value = "127.0.0.1:7301", value_parser = refuse_url, env = "REDOUBT_REPLAY")]
     pub replay: String,
 
-    /// Where other cells pass clients on to, and clients of Sentinel are sent, `host:port`: an address of this cell alone, not of a load
-    /// balancer. If nothing is said, what --listen says, unless that is an address for all interfaces.
+    /// The address that other cells and Sentinel clients use for this cell. It must not be a load balancer. The default is --listen,
+    /// unless that is a wildcard address.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, env = "REDOUBT_ADVERTISE")]
     pub advertise: Option<String>,
 
@@ -111,12 +109,12 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", requires = "cluster_ca", value_parser = parse_address)]
     pub peer_listen: Option<String>,
 
-    /// The cell's name, for people: it stands in the journal's status as the writer's.
+    /// The cell's name, shown by `redoubt status`.
     #[arg(long, default_value = "cell-1", env = "REDOUBT_NAME")]
     pub name: String,
 
-    /// Where the dataset of a former master is kept, as an RDB, if it holds writes that the journal never had: nobody was promised them, and
-    /// they are overwritten when the server is fed again.
+    /// Directory for an RDB copy of a former master that holds writes the journal lacks. Those writes were never acknowledged, and
+    /// the server loses them when it becomes a replica.
     #[arg(
         long,
         value_name = "DIRECTORY",
@@ -125,20 +123,19 @@ pub struct Config {
     )]
     pub aside_dir: PathBuf,
 
-    /// Where monitoring may read metrics, `ip:port`: `GET /metrics`, in the Prometheus text format.
+    /// Address that serves GET /metrics in the Prometheus text format, and the health checks.
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_METRICS")]
     pub metrics: Option<String>,
 
-    /// A file whose only line is a token that whoever reads them has to show (`Authorization: Bearer TOKEN`). `/primary` and the like
-    /// need none.
+    /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN). Health checks need no token.
     #[arg(long, value_name = "FILE", requires = "metrics")]
     pub metrics_token_file: Option<PathBuf>,
 
-    /// Where applications ask that find their master through Sentinel, `ip:port`: they are sent to the cell that serves.
+    /// Address for clients that find their master through Sentinel. They are directed to the serving cell.
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_SENTINEL")]
     pub sentinel: Option<String>,
 
-    /// What those applications call the master.
+    /// The master's name for Sentinel clients.
     #[arg(
         long,
         value_name = "NAME",
@@ -147,12 +144,11 @@ pub struct Config {
     )]
     pub sentinel_master: String,
 
-    /// Where clients may read of this cell's own server while it is a replica, `ip:port`: what is there may be old, by --stale-reads-max-ms at
-    /// most.
+    /// Address for reads from this cell's server while it is a replica. Replies may be out of date by up to --stale-reads-max-ms.
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_STALE_READS")]
     pub stale_reads: Option<String>,
 
-    /// How old such an answer may be, milliseconds: a read is refused when the server may lack what was acknowledged longer ago.
+    /// Refuse a stale read if the server may be further behind than this.
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = milliseconds(clap::value_parser!(u64).range(50..=60_000)), env = "REDOUBT_STALE_READS_MAX_MS")]
     pub stale_reads_max_ms: u64,
 
@@ -160,46 +156,43 @@ pub struct Config {
     #[arg(long, default_value_t = JournalName::default(), value_parser = parse_journal)]
     pub journal: JournalName,
 
-    /// How long the lease lasts from a renewal, milliseconds. A shorter one makes a takeover by another cell
-    /// faster; one shorter than a pause of this process or of a node (fork, full disk queue) makes replies
-    /// wait for a renewal after each such pause.
+    /// How long the lease lasts after a renewal. A shorter lease makes failover faster. If the proxy or a node pauses for longer
+    /// than the lease, replies wait for the next renewal.
     #[arg(long, default_value_t = LEASE.as_millis() as u64, value_parser = milliseconds(clap::value_parser!(u64).range(1000..=60_000)))]
     pub lease_ms: u64,
 
-    /// What proves that a reply is of the present, before it leaves. A lease is only as good as this machine's clock: some hypervisors
-    /// stop that while a guest is paused (docs/leases.md).
+    /// How the proxy proves that a reply is current: lease or quorum. A lease relies on this machine's clock, which some hypervisors
+    /// stop while a guest is paused (docs/leases.md).
     #[arg(long, value_enum, default_value = "lease", env = "REDOUBT_READS")]
     pub reads: Reads,
 
-    /// How long a reply is held before its connection is closed instead, milliseconds. Longer than an
-    /// election of the journal and a lease together, so that losing one node closes no connection.
+    /// Close a connection whose reply has been held this long. Keep it above an election plus a lease, so that losing one node
+    /// closes no connection.
     #[arg(long, default_value_t = RELEASE_DEADLINE.as_millis() as u64, value_parser = milliseconds(clap::value_parser!(u64).range(1000..)))]
     pub release_deadline_ms: u64,
 
-    /// How long a script may keep the server busy before it is ended (SCRIPT KILL, FUNCTION KILL), milliseconds. If nothing is said, that
-    /// is left to clients. A script that has written is never ended.
+    /// Kill a script that keeps the server busy this long (SCRIPT KILL, FUNCTION KILL). By default that is left to clients. A script
+    /// that has written is never killed.
     #[arg(long, value_name = "MS", value_parser = milliseconds(clap::value_parser!(u64).range(100..)), env = "REDOUBT_END_SCRIPTS_AFTER_MS")]
     pub end_scripts_after_ms: Option<u64>,
 
-    /// Bytes captured and not committed at which clients are not read any more. Well below the server's
-    /// backlog and replica output limit (256 MB each), so that capture never has to be cut; large enough
-    /// that an election under full load passes without a client noticing more than delay.
+    /// Stop reading from clients while this many captured bytes are uncommitted. Keep it well below the server's backlog and replica
+    /// output limit (256 MB each).
     #[arg(long, default_value_t = UNCOMMITTED_BYTES_MAX, value_parser = bytes(clap::value_parser!(u64).range(65_536..=1_073_741_824)))]
     pub uncommitted_bytes_max: u64,
 
-    /// Client connections at most; further ones are closed at once. A little less than Redis' own default:
-    /// each may take one connection to the server, whose `maxclients` must leave a few more for the proxy's own. As many at
-    /// most as the process may open files for (`ulimit -Hn`): two each, or one where clients share.
+    /// Maximum number of client connections. Keep it a little below the server's `maxclients`, since each client may need its own
+    /// connection to the server. The proxy lowers it to fit the limit of open files (`ulimit -Hn`).
     #[arg(long, default_value_t = 9_900)]
     pub clients_max: usize,
 
-    /// Whether clients share a connection to the server as long as their commands allow it. It costs the server less. What
-    /// shows of it: docs/semantics.md.
+    /// Let clients share a connection to the server while their commands allow it. This lowers the server's load. docs/semantics.md
+    /// lists the visible effects.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     pub shared_upstream: bool,
 
-    /// Whether a read of clients who share a connection leaves before everything that was executed before it is committed,
-    /// if no uncommitted effect can have touched its keys. Without it every read waits as a write does.
+    /// Answer a read on a shared connection without waiting for a commit, if no uncommitted write can have touched its keys. With
+    /// false, every read waits as a write does.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     pub clean_reads: bool,
 

@@ -14,20 +14,20 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Archives (docs/archive.md)")]
 pub(crate) struct Archiving {
-    /// Archives the journal and its bases: in a directory, or at s3://bucket/path, gs://bucket/path, az://container/path, with the usual
-    /// variables of the environment. Several replays may have the same.
+    /// Archive the journal and its bases in a directory, or at s3://bucket/path, gs://bucket/path or az://container/path.
+    /// Credentials come from the store's usual environment variables. Several replays may share an archive.
     #[arg(long, value_name = "URL", env = "REDOUBT_ARCHIVE")]
     archive: Option<String>,
-    /// What is written is archived after so long at most: what could be lost with all journal nodes at once.
+    /// Maximum time until a write is archived. This much can be lost if all journal nodes are lost at once.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value_t = Shown(SPAN_AGE_MAX))]
     archive_every: Shown,
-    /// Moments older than this need not be restorable from the archive: 30d, for instance. Everything is kept by default.
+    /// How far back a restore from the archive can go, such as 30d. Everything is kept by default.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "archive")]
     archive_keep: Option<Shown>,
-    /// How often all of the archive is read again, to see whether it is what was written; 0s: never.
+    /// Time between checks of the whole archive. 0s turns them off.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]
     archive_verify_every: Shown,
-    /// Reads the journal out of this archive, instead of from its nodes.
+    /// Read the journal from this archive instead of from the nodes.
     #[arg(long, value_name = "URL", conflicts_with = "archive")]
     from_archive: Option<String>,
 }

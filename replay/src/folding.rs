@@ -22,28 +22,28 @@ enum Switch {
 
 /// Folding.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Folding")]
+#[command(next_help_heading = "Compaction")]
 pub(crate) struct Folding {
-    /// Makes new bases of the journal when it is this replay's turn.
-    #[arg(long, value_enum, default_value = "on")]
-    fold: Switch,
-    /// The program of the scratch server that a base is made with: of the same make as the servers that are fed, and no older
-    /// than the newest of them.
+    /// Whether this replay takes turns at compacting the journal into a new base. Also accepted as --fold.
+    #[arg(long, alias = "fold", value_enum, default_value = "on")]
+    compact: Switch,
+    /// The server program that builds bases. It must be the same product as the replicas, and at least as new as the newest of them.
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
     redis_server: PathBuf,
-    /// A module that the scratch server loads (can be repeated).
+    /// A module for that server to load (can be repeated).
     #[arg(long, value_name = "PATH")]
     redis_module: Vec<PathBuf>,
-    /// Where the scratch server has its directory, with room for the RDB. [default: the directory for temporary files]
-    #[arg(long, value_name = "DIR")]
-    fold_dir: Option<PathBuf>,
-    /// What is uploaded at most, bytes a second; as fast as it goes by default.
-    #[arg(long, value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
-    fold_bytes_per_second: Option<u64>,
-    /// The user to log in as to replicas, whose RDB a new base is compared with. It may run PSYNC, REPLCONF and PING.
+    /// Working directory for compaction. It needs room for one RDB file. Also accepted as --fold-dir. [default: the directory for
+    /// temporary files]
+    #[arg(long, alias = "fold-dir", value_name = "DIR")]
+    compact_dir: Option<PathBuf>,
+    /// Maximum upload rate of a new base. Unlimited by default. Also accepted as --fold-bytes-per-second.
+    #[arg(long, alias = "fold-bytes-per-second", value_name = "N", value_parser = bytes(clap::value_parser!(u64).range(RATE_MIN..)))]
+    compact_bytes_per_second: Option<u64>,
+    /// The user that logs in to a replica to compare its data with a new base. It needs PSYNC, REPLCONF and PING.
     #[arg(long, value_name = "NAME", requires = "replica_password_file")]
     replica_user: Option<String>,
-    /// A file with that user's password, or the default user's.
+    /// File with the password of --replica-user, or of the default user.
     #[arg(long, value_name = "FILE")]
     replica_password_file: Option<PathBuf>,
 }
@@ -54,7 +54,7 @@ impl Folding {
     /// # Errors
     /// When the password can't be read.
     pub(crate) fn config(self, env: &Env, tls: Option<ClientFiles>) -> Result<Option<FoldConfig>, String> {
-        if self.fold == Switch::Off {
+        if self.compact == Switch::Off {
             return Ok(None);
         }
         let auth = match self.replica_password_file {
@@ -72,9 +72,9 @@ impl Folding {
             scratch: ScratchConfig {
                 server: self.redis_server,
                 modules: self.redis_module,
-                dir: self.fold_dir.unwrap_or_else(std::env::temp_dir),
+                dir: self.compact_dir.unwrap_or_else(std::env::temp_dir),
             },
-            bytes_per_second_max: self.fold_bytes_per_second.and_then(NonZeroU64::new),
+            bytes_per_second_max: self.compact_bytes_per_second.and_then(NonZeroU64::new),
             auth,
             tls,
         }))

@@ -13,9 +13,10 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Client mode (docs/client-mode.md)")]
 pub(crate) struct Into {
-    /// Instead of serving replicas, applies the journal to this server as an ordinary client, for servers that can't be told
-    /// REPLICAOF: redis://[[user]:password@]host[:port], the same with rediss:// for TLS, or unix://[[user]:password@]/path. It must be empty, or
-    /// have been followed into before; nobody else may write to it. Times to live on it are a thousand years late until --let-go.
+    /// Apply the journal to this server as an ordinary client, instead of serving replicas. Use it for servers that refuse
+    /// REPLICAOF. The URL is redis://[[user]:password@]host[:port], the same with rediss:// for TLS, or
+    /// unix://[[user]:password@]/path. The server must be empty or an earlier target, and must have no other writer. Its keys expire
+    /// a thousand years late until --let-go.
     #[arg(
         long,
         value_name = "URL",
@@ -24,38 +25,38 @@ pub(crate) struct Into {
         conflicts_with = "listen"
     )]
     into: Option<Endpoint>,
-    /// PEM file with the certificates of who has signed the server's, for rediss://.
+    /// PEM file with the CA that signed the server's certificate, for rediss://.
     #[arg(long, value_name = "FILE", requires = "into")]
     into_ca: Option<PathBuf>,
-    /// PEM file with a certificate of our own, for servers that ask for one.
+    /// PEM file with a client certificate, if the server requires one.
     #[arg(long, value_name = "FILE", requires = "into_ca", requires = "into_key")]
     into_cert: Option<PathBuf>,
     /// PEM file with the key of --into-cert.
     #[arg(long, value_name = "FILE", requires = "into_cert")]
     into_key: Option<PathBuf>,
-    /// The key in the server's database 0 that holds how far it is.
+    /// The key in the server's database 0 that stores its position in the journal.
     #[arg(long, value_name = "KEY", requires = "into", default_value = "redoubt:position", value_parser = position_key)]
     position_key: String,
-    /// Applies only what happens in this database (can be repeated).
+    /// Apply only writes to this database (can be repeated).
     #[arg(long, value_name = "N", requires = "into")]
     only_db: Vec<u32>,
-    /// Leaves out commands of this name, as they stand in the journal: FLUSHALL, for instance (can be repeated).
+    /// Skip this command, named as in the journal, such as FLUSHALL (can be repeated).
     #[arg(long, value_name = "NAME", requires = "into", value_parser = command_name)]
     skip_command: Vec<String>,
-    /// Applies only what happens to keys whose names begin so (can be repeated).
+    /// Apply only writes to keys with this prefix (can be repeated).
     #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
     only_prefix: Vec<String>,
-    /// Publishes what was published, too (PUBLISH and SPUBLISH).
+    /// Also apply PUBLISH and SPUBLISH.
     #[arg(long, requires = "into")]
     publish: bool,
-    /// Commands per second at most; as many as the server takes by default.
+    /// Maximum commands per second. Unlimited by default.
     #[arg(long, value_name = "N", requires = "into", value_parser = clap::value_parser!(u32).range(1..))]
     max_commands_per_second: Option<u32>,
-    /// Ends once everything is applied that a quorum of the journal has committed at the start.
+    /// Exit after applying everything that was committed at startup.
     #[arg(long, requires = "into")]
     until_tail: bool,
-    /// Applies nothing: makes times to live on the server true, where it stands, so that it can be used on its own. It can't be
-    /// followed into after that. Needs no journal.
+    /// Restore the real expiry times on the server and exit, so that it can be used on its own. It can't be a target again. Needs no
+    /// journal.
     #[arg(long, requires = "into", conflicts_with = "until_tail")]
     let_go: bool,
 }

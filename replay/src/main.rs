@@ -28,7 +28,7 @@ use tracing_subscriber::EnvFilter;
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-replay", version)]
 struct Flags {
-    /// Where replicas connect, ip:port, or none. `replicaof` of every server is this address.
+    /// Address for replicas, which they name in `replicaof`. `none` allows only TLS.
     #[arg(long, default_value = "127.0.0.1:7301", value_parser = refuse_url)]
     listen: String,
     /// The journal's nodes, host:port each, separated by commas.
@@ -44,16 +44,16 @@ struct Flags {
     /// into-HOST:PORT]
     #[arg(long)]
     name: Option<String>,
-    /// The journal to replay.
+    /// The journal's name.
     #[arg(long, default_value = "default", value_parser = JournalName::parse)]
     journal: JournalName,
-    /// The cluster that the nodes must belong to, 32 hexadecimal digits; whichever it is by default.
+    /// The ID of the cluster that the nodes must belong to, 32 hexadecimal digits. Any cluster is accepted by default.
     #[arg(long)]
     cluster: Option<ClusterId>,
-    /// Where monitoring may read metrics, HOST:PORT: GET /metrics, in the Prometheus text format.
+    /// Address that serves GET /metrics in the Prometheus text format.
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_METRICS")]
     metrics: Option<String>,
-    /// A file whose only line is a token that whoever reads them has to show (Authorization: Bearer TOKEN).
+    /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
     #[arg(long, value_name = "FILE", requires = "metrics")]
     metrics_token_file: Option<PathBuf>,
     #[command(flatten)]

@@ -67,21 +67,30 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
     );
     page.counter("full_syncs", "Replicas that were given a base", full_syncs);
     let folds = *shared.folds();
-    page.counter("folds_done", "Folds that gave the journal a new base", folds.done);
-    page.counter("folds_failed", "Folds that came to nothing", folds.failed);
+    page.counter(
+        "compactions_done",
+        "Compactions that gave the journal a new base",
+        folds.done,
+    );
+    page.counter("compactions_failed", "Compactions that failed", folds.failed);
     if let Some(last) = folds.last {
         page.gauge(
-            "last_fold_duration_seconds",
-            "How long the last fold took that was done",
+            "last_compaction_duration_seconds",
+            "How long the last successful compaction took",
             last.took,
         );
         page.gauge(
-            "last_fold_base_bytes",
+            "last_compaction_base_bytes",
             "Size of the base that it made",
             last.bytes,
         );
-        page.gauge("last_fold_base_keys", "Keys in that base", last.keys);
+        page.gauge("last_compaction_base_keys", "Keys in that base", last.keys);
     }
+    page.alias("compactions_done", "folds_done");
+    page.alias("compactions_failed", "folds_failed");
+    page.alias("last_compaction_duration_seconds", "last_fold_duration_seconds");
+    page.alias("last_compaction_base_bytes", "last_fold_base_bytes");
+    page.alias("last_compaction_base_keys", "last_fold_base_keys");
     page
 }
 

@@ -9,17 +9,17 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Replicas over TLS (tls-replication yes)")]
 pub(crate) struct Secure {
-    /// Where replicas connect over TLS, ip:port; with --listen none only there. It is what `replicaof` of such a server names.
+    /// Address for replicas that use TLS, which they name in `replicaof`.
     #[arg(long, value_name = "IP:PORT", requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url)]
     tls_listen: Option<String>,
-    /// The certificate that they are shown, with what vouches for it behind it: a PEM file.
+    /// PEM file with the certificate chain for --tls-listen.
     #[arg(long, value_name = "FILE", requires = "tls_listen")]
     tls_cert: Option<PathBuf>,
-    /// Its key: a PEM file.
+    /// PEM file with the private key of --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_listen")]
     tls_key: Option<PathBuf>,
-    /// Who must have signed a replica's certificate: a PEM file. Without it, replicas need none. With it, this replay connects to them
-    /// over TLS too, to compare a new base with what one holds.
+    /// PEM file with the CA that must have signed a replica's certificate. Without it, replicas need no certificate. With it, the
+    /// replay also uses TLS when it connects to a replica to check a new base.
     #[arg(long, value_name = "FILE", requires = "tls_listen")]
     tls_client_ca: Option<PathBuf>,
 }

@@ -12,11 +12,11 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "TLS between Redoubt's programs")]
 pub struct ClusterTls {
-    /// PEM file with who signs the certificates of all of the cluster's programs. With it, everything between them and journal nodes is
-    /// TLS, and both sides show a certificate: `redoubt certs` makes them.
+    /// PEM file with the cluster's CA. It turns on mutual TLS for all connections to journal nodes. `redoubt certs` creates the
+    /// files.
     #[arg(long, global = true, value_name = "FILE", requires_all = ["cluster_cert", "cluster_key"], env = "REDOUBT_CLUSTER_CA")]
     pub cluster_ca: Option<PathBuf>,
-    /// PEM file with this program's certificate. What it may do is the organization in it: redoubt:node, redoubt:writer, redoubt:reader or
+    /// PEM file with this program's certificate. Its organization is the role: redoubt:node, redoubt:writer, redoubt:reader or
     /// redoubt:admin.
     #[arg(long, global = true, value_name = "FILE", requires_all = ["cluster_ca", "cluster_key"], env = "REDOUBT_CLUSTER_CERT")]
     pub cluster_cert: Option<PathBuf>,

@@ -159,18 +159,20 @@ fn base(page: &mut Page, node: &Node, tail: Offset) {
 fn folds(page: &mut Page, node: &Node, board: &ReplicaBoard) {
     let turns = node.turns();
     page.state(
-        "fold_state",
-        "How folds go: that one is 1 (leader only)",
+        "compaction_state",
+        "State of compaction: the current one is 1 (leader only)",
         "state",
         &FOLDS,
         turns.state(),
     );
     let failures = u64::from(turns.failures());
     page.gauge(
-        "fold_failures",
-        "Folds that failed one after the other (leader only)",
+        "compaction_failures",
+        "Compactions that failed in a row (leader only)",
         failures,
     );
+    page.alias("compaction_state", "fold_state");
+    page.alias("compaction_failures", "fold_failures");
     page.gauge(
         "differing_replicas",
         "Live replicas that differ from the journal (leader only)",

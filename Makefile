@@ -22,6 +22,9 @@ FOLDS ?= 20
 FOLD_KILLS ?= 100
 # How many keys of all types the server has that `make adoption` adopts.
 ADOPT_KEYS ?= 1000000
+# The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
+FROM ?= ab4c7f6
+RELEASE ?= HEAD
 # The programs that people run, without what tests and benchmarks need.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
 FUZZ_TARGETS := record values directory request pass reply stream psync
@@ -54,6 +57,8 @@ help:
 	@echo 'make client-mode  $(CLIENT_MODE_KILLS) kills of a replay in client mode (CLIENT_MODE_KILLS=N, CLIENT_MODE_SEED=S)'
 	@echo 'make folds  $(FOLDS) folds under load, then $(FOLD_KILLS) kills while it folds (FOLDS=N, FOLD_KILLS=N)'
 	@echo 'make adoption  a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)'
+	@echo 'make upgrade  a rolling upgrade from the last release and back, under load (FROM=COMMIT)'
+	@echo 'make record-release  record the API and flags of a commit, which make test then holds later code to (RELEASE=COMMIT)'
 	@echo 'make lint   check formatting, clippy, and that release builds have no planted bugs'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
 	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of what happens to hosts, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
@@ -139,6 +144,20 @@ adoption: servers
 	REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 ADOPT_KEYS=$(ADOPT_KEYS) \
 		$(CARGO) test --workspace $(PLANTED) --test promises -- --exact --nocapture \
 		adopt::h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_promised_before
+
+# Both build the programs of another commit, once, in $(TARGET)/releases. `make test` needs neither those nor the history.
+.PHONY: upgrade record-release
+upgrade: servers
+	$(CARGO) build --workspace --bins $(PLANTED)
+	release=$$(CARGO="$(CARGO)" tests/released/build $(FROM) $(TARGET)/releases) && \
+	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
+		$(CARGO) test --workspace $(PLANTED) --test promises -- --exact --nocapture \
+		upgrade::a_rolling_upgrade_and_downgrade_under_load_lose_nothing
+
+record-release: clients
+	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \
+	$(CLIENTS)/python/bin/python -B tests/released/releases.py record \
+		"$$(git log -1 --format=%cs-%h --abbrev=7 $(RELEASE))" "$$release/source" "$$release/bin"
 
 # Each target for FUZZ_SECONDS. What fails is kept in fuzz/artifacts, what reaches further in fuzz/corpus. Without a sanitizer, as
 # no crate of this project may hold unsafe code; the flags for coverage are not stable, hence the variable.

@@ -1,0 +1,42 @@
+//! The API, the flags and the variables of every release still work.
+//!
+//! `tests/released/` has a record of each release, and the scripts that compare it with today's code.
+//! `make record-release` adds a record.
+
+use redoubt_tests::{ClientProgram, DevCluster, Options, binary, connect, run};
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(300);
+
+/// Runs a script of `tests/released/` on today's programs. The test fails if the script does.
+async fn assert_passes(script: &str, args: &[&str]) {
+    let cli = binary("redoubt");
+    let args = [args, &[cli.parent().unwrap().to_str().unwrap()]].concat();
+    let script = ClientProgram::start(&format!("../released/{script}"), &args);
+    assert!(!script.end(SOON).await.is_empty(), "it checked nothing");
+}
+
+#[tokio::test]
+async fn nothing_released_is_removed_renamed_renumbered_or_retyped() {
+    assert_passes("releases.py", &["check"]).await;
+}
+
+#[tokio::test]
+async fn catches_planted_breaks_and_passes_compatible_changes() {
+    assert_passes("planted.py", &[]).await;
+}
+
+#[tokio::test]
+async fn python_can_write_start_in_place_of_its_keyword_from() {
+    let cluster = DevCluster::start(Options {
+        journals: 1,
+        ..Options::default()
+    })
+    .await;
+    let mut conn = connect(cluster.port("proxy-1")).await;
+    run(&mut conn, "SET a 1").await;
+    cluster.fold().await;
+    run(&mut conn, "SET b 2|SET c 3|SET d 4").await;
+    let reader = ClientProgram::start("grpc_tail.py", &[&cluster.endpoints()[0]]);
+    assert_eq!(reader.end(SOON).await, ["Tail", "GetBase"]);
+}

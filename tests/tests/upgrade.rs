@@ -1,0 +1,118 @@
+//! A cluster is upgraded and downgraded under load, as docs/operations.md describes, and loses nothing.
+//!
+//! `UPGRADE_FROM_BIN_DIR` names the earlier programs; `make upgrade` builds them. Without it, today's programs
+//! are on both sides, which tests the procedure alone.
+
+mod cluster;
+
+use cluster::{Cluster, SOON, Version};
+use redoubt_tests::{Outcome, Server, Tokens, binary, connect, wait_equal, write_all_types};
+
+/// Clients of both cells. The standby passes its clients on, so they cross versions too.
+struct Load([Tokens; 2]);
+
+impl Load {
+    fn start(cluster: &Cluster, name: &str) -> Load {
+        Load([0, 1].map(|cell| Tokens::start(cluster.proxy_port(cell), 2, &format!("{name}-{cell}"))))
+    }
+
+    /// Waits until more writes are acknowledged through each cell.
+    async fn progress(&self) {
+        for tokens in &self.0 {
+            tokens.progress(200, SOON).await;
+        }
+    }
+
+    async fn stop(self) -> Vec<Outcome> {
+        futures_util::future::join_all(self.0.map(Tokens::stop)).await
+    }
+}
+
+/// Replaces a follower first, so that a leader of the other version has to feed it.
+async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
+    let leader = cluster.healthy(from).await.leader;
+    let [first, last] = [1, 2].map(|n| (leader + n) % 3);
+
+    // This node misses a compaction, and gets the base from nodes of the other version.
+    cluster.stop_node(first).await;
+    load.progress().await;
+    cluster.compact(to).await;
+    cluster.start_node(first, to);
+    cluster.hand_over(to).await;
+    load.progress().await;
+
+    // Nodes of both versions elect the next leader.
+    cluster.healthy(to).await;
+    cluster.stop_node(leader).await;
+    load.progress().await;
+    cluster.start_node(leader, to);
+    cluster.hand_over(from).await;
+    load.progress().await;
+    cluster.healthy(from).await;
+    cluster.compact(from).await;
+
+    cluster.healthy(from).await;
+    cluster.stop_node(last).await;
+    cluster.start_node(last, to);
+    load.progress().await;
+}
+
+/// Replaces each cell while the other one serves.
+async fn replace_cells(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
+    let writer = cluster.healthy(to).await.writer;
+    cluster.replace_cell(1 - writer, to).await;
+    cluster.healthy(to).await;
+    load.progress().await;
+    cluster.compact(to).await;
+
+    cluster.hand_over(from).await;
+    load.progress().await;
+    cluster.replace_cell(writer, to).await;
+    cluster.healthy(to).await;
+    load.progress().await;
+}
+
+/// The journal holds all that clients were told, and each cell's server equals the journal.
+async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outcome]) {
+    cluster.run(cli, &["verify"]).await;
+    let rebuilt = Server::start(&[]).await;
+    cluster.run(cli, &["rebuild", "--into", &rebuilt.address()]).await;
+    let mut journal = rebuilt.connect().await;
+    for outcome in outcomes {
+        outcome.assert_kept_by(&mut journal).await;
+    }
+    for server in cluster.servers() {
+        wait_equal(&mut journal, &mut server.connect().await).await;
+    }
+}
+
+#[tokio::test]
+async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
+    let today = Version::new("today's", binary("redoubt").parent().unwrap());
+    let earlier = match std::env::var_os("UPGRADE_FROM_BIN_DIR") {
+        Some(dir) => Version::new("earlier", dir.as_ref()),
+        None => today.clone(),
+    };
+    let mut cluster = Cluster::start(&earlier).await;
+    write_all_types(&mut connect(cluster.proxy_port(0)).await).await;
+
+    let load = Load::start(&cluster, "up");
+    load.progress().await;
+    replace_nodes(&mut cluster, &load, &earlier, &today).await;
+    replace_cells(&mut cluster, &load, &earlier, &today).await;
+    // The earlier programs will have to read a base that today's made alone.
+    cluster.compact(&today).await;
+    let mut outcomes = load.stop().await;
+    assert_nothing_lost(&cluster, &today, &outcomes).await;
+
+    // The same order on the way back: so today's cells also meet a journal of earlier nodes.
+    let load = Load::start(&cluster, "down");
+    load.progress().await;
+    replace_nodes(&mut cluster, &load, &today, &earlier).await;
+    replace_cells(&mut cluster, &load, &today, &earlier).await;
+    outcomes.extend(load.stop().await);
+    assert_nothing_lost(&cluster, &earlier, &outcomes).await;
+
+    let acked: usize = outcomes.iter().map(Outcome::acked_count).sum();
+    println!("{acked} acknowledged writes, none lost");
+}

@@ -1,0 +1,213 @@
+//! Three nodes and two cells, each of a version of its own.
+//!
+//! Both versions get the same command lines, so these use only flags that the earlier one knows.
+
+use redoubt_tests::{Program, Server, eventually, free_address, free_port};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(super) const SOON: Duration = Duration::from_secs(120);
+
+/// The four programs of one commit.
+#[derive(Clone)]
+pub(super) struct Version {
+    name: &'static str,
+    dir: PathBuf,
+}
+
+impl Version {
+    pub(super) fn new(name: &'static str, dir: &Path) -> Version {
+        let dir = std::path::absolute(dir).unwrap();
+        Version { name, dir }
+    }
+}
+
+/// The numbers of the node that leads and of the cell that serves.
+pub(super) struct Roles {
+    pub(super) leader: usize,
+    pub(super) writer: usize,
+}
+
+struct Cell {
+    proxy: Program,
+    server: Server,
+    replay: Program,
+}
+
+pub(super) struct Cluster {
+    nodes: [Option<Program>; 3],
+    cells: [Option<Cell>; 2],
+    endpoints: [String; 3],
+    proxy_ports: [u16; 2],
+    // Dropped last: the programs of a failed test print their logs from it.
+    dir: tempfile::TempDir,
+}
+
+impl Cluster {
+    pub(super) async fn start(version: &Version) -> Cluster {
+        let mut cluster = Cluster {
+            nodes: Default::default(),
+            cells: Default::default(),
+            endpoints: std::array::from_fn(|_| free_address()),
+            proxy_ports: std::array::from_fn(|_| free_port()),
+            dir: tempfile::tempdir().unwrap(),
+        };
+        for node in 0..3 {
+            cluster.start_node(node, version);
+        }
+        cluster.run(version, &["bootstrap"]).await;
+        for cell in 0..2 {
+            cluster.start_cell(cell, version).await;
+        }
+        cluster.healthy(version).await;
+        cluster
+    }
+
+    pub(super) fn proxy_port(&self, cell: usize) -> u16 {
+        self.proxy_ports[cell]
+    }
+
+    pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.cells.iter().map(|cell| &cell.as_ref().unwrap().server)
+    }
+
+    pub(super) fn start_node(&mut self, node: usize, version: &Version) {
+        // Editlogs are small and none is retained, so each compaction trims the journal.
+        let flags = format!(
+            "--listen {} --segment-bytes 65536 --retain-seconds 0 --retain-bytes 0",
+            self.endpoints[node]
+        );
+        self.nodes[node] = Some(self.spawn(version, "journal", node, "--dir", &flags));
+    }
+
+    pub(super) async fn stop_node(&mut self, node: usize) {
+        stop(self.nodes[node].take().unwrap()).await;
+    }
+
+    async fn start_cell(&mut self, cell: usize, version: &Version) {
+        let (endpoints, port) = (self.endpoints.join(","), free_port().to_string());
+        let flags = format!("--endpoints {endpoints} --listen 127.0.0.1:{port}");
+        let replay = self.spawn(version, "replay", cell, "--fold-dir", &flags);
+        let server = Server::start(&[
+            "--replicaof",
+            "127.0.0.1",
+            &port,
+            "--repl-diskless-sync-delay",
+            "0",
+        ])
+        .await;
+        let flags = format!(
+            "--endpoints {endpoints} --listen 127.0.0.1:{} --upstream {} --replay 127.0.0.1:{port}",
+            self.proxy_ports[cell],
+            server.address()
+        );
+        let proxy = self.spawn(version, "proxy", cell, "--aside-dir", &flags);
+        self.cells[cell] = Some(Cell {
+            proxy,
+            server,
+            replay,
+        });
+    }
+
+    /// The new server starts empty, so it has to load the journal's base.
+    pub(super) async fn replace_cell(&mut self, cell: usize, version: &Version) {
+        let Cell {
+            proxy,
+            server,
+            replay,
+        } = self.cells[cell].take().unwrap();
+        stop(proxy).await;
+        drop(server);
+        stop(replay).await;
+        self.start_cell(cell, version).await;
+    }
+
+    /// Starts `redoubt-KIND`. Its name, directory and log are the same in every version.
+    fn spawn(&self, version: &Version, kind: &str, number: usize, dir_flag: &str, flags: &str) -> Program {
+        let name = format!("{kind}-{number}");
+        println!("{name} starts: {} version", version.name);
+        let dir = self.dir.path().join(&name);
+        std::fs::create_dir_all(&dir).unwrap();
+        let mut args = vec!["--name", &name, dir_flag, dir.to_str().unwrap()];
+        args.extend(flags.split(' '));
+        let program = version.dir.join(format!("redoubt-{kind}"));
+        Program::start(program.to_str().unwrap(), &args, &dir.with_extension("log"))
+    }
+
+    pub(super) async fn compact(&self, cli: &Version) {
+        self.run(cli, &["compact", "--timeout", "2m"]).await;
+    }
+
+    /// Waits for a healthy cluster, then makes the standby the writer.
+    pub(super) async fn hand_over(&self, cli: &Version) {
+        self.healthy(cli).await;
+        self.run(cli, &["failover"]).await;
+    }
+
+    /// Runs a command of `redoubt` that must succeed.
+    pub(super) async fn run(&self, cli: &Version, args: &[&str]) {
+        let command = format!("{} redoubt {}", cli.name, args[0]);
+        match self.try_run(cli, args).await {
+            Ok(out) => println!("{command}: {}", out.lines().last().unwrap_or_default()),
+            Err(said) => panic!("{command} failed: {said}"),
+        }
+    }
+
+    async fn try_run(&self, cli: &Version, args: &[&str]) -> Result<String, String> {
+        let mut command = tokio::process::Command::new(cli.dir.join("redoubt"));
+        command
+            .args(args)
+            .args(["--endpoints", &self.endpoints.join(",")]);
+        let output = command.kill_on_drop(true).output().await.unwrap();
+        let out = String::from_utf8_lossy(&output.stdout).into_owned();
+        match output.status.success() {
+            true => Ok(out),
+            false => Err(out + &String::from_utf8_lossy(&output.stderr)),
+        }
+    }
+
+    /// Waits until all nodes follow and hold the base, one cell serves, and the other could take over.
+    pub(super) async fn healthy(&self, cli: &Version) -> Roles {
+        eventually("a healthy cluster", SOON, || async {
+            // The leader remembers the last report of a stopped cell for a while, so the servers are asked too.
+            for server in self.servers() {
+                let (mut conn, mut info) = (server.connect().await, redis::cmd("INFO"));
+                let info: String = info.arg("replication").query_async(&mut conn).await.unwrap();
+                if info.contains("master_link_status:down") {
+                    return Err(info);
+                }
+            }
+            let out = self.try_run(cli, &["status", "--output", "json"]).await?;
+            roles_if_healthy(&serde_json::from_str(&out).unwrap()).ok_or(out)
+        })
+        .await
+    }
+}
+
+fn roles_if_healthy(status: &Value) -> Option<Roles> {
+    let (nodes, cells) = (status["nodes"].as_array()?, status["cells"].as_array()?);
+    let is_level = |node: &Value| node["follows"] == "level" && node["error"].is_null();
+    let has_base = status["base"]["held_by"]
+        .as_array()
+        .is_none_or(|by| by.len() == 3);
+    let mut fresh = cells
+        .iter()
+        .filter(|cell| cell["age_ms"].as_u64().is_some_and(|age| age < 1500));
+    let writer = fresh.clone().find(|cell| cell["writes"] == true)?;
+    let has_standby = fresh.any(|cell| cell["writes"] == false && cell["unfit"].is_null());
+    let leader = nodes.iter().find(|node| node["role"] == "leader")?;
+    let number = |of: &Value| of["name"].as_str()?.rsplit('-').next()?.parse::<usize>().ok();
+    (nodes.iter().all(is_level) && has_base && has_standby).then_some(Roles {
+        leader: number(leader)?,
+        writer: number(writer)?,
+    })
+}
+
+/// Sends SIGTERM. The program must still run, and must end in order.
+async fn stop(mut program: Program) {
+    assert!(!program.has_ended(), "a program ended by itself");
+    let log = program.log();
+    let status = program.stop().await;
+    assert!(status.success(), "a program ended with {status}:\n{log}");
+}

@@ -64,7 +64,12 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
         let event = events.next().await.map_err(|e| failure(&e))?;
         let lines = match &event {
             TailEvent::Entry(entry) if until.is_some_and(|until| entry.captured > until) => return Ok(()),
-            TailEvent::Entry(entry) if since.is_some_and(|since| entry.captured < since) => continue,
+            TailEvent::Entry(entry) if since.is_some_and(|since| entry.captured < since) => {
+                // Start after it, or the printer would report the skipped bytes as part of a large transaction.
+                let end = entry.start.advance(entry.bytes.len() as u64);
+                printer = Printer::new(from.max(end), output);
+                continue;
+            }
             TailEvent::Entry(entry) => printer.entry(entry).map_err(|e| Failure::failed(e.to_string()))?,
             TailEvent::Lineage(_) if since.is_some() => continue,
             TailEvent::Lineage(step) => {

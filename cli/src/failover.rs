@@ -29,7 +29,16 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
         match client.hand_over(to, ASK_WAIT).await {
             Ok(next) => break next,
             Err(WriterError::Refused { .. }) if env.now() < refused_from => env.sleep(AGAIN).await,
-            Err(WriterError::Refused { message, .. }) => return Err(Failure::failed(message)),
+            Err(WriterError::Refused { message, .. }) => {
+                // The leader hands over only to another cell. If the named one serves, there is nothing to do.
+                return match serving_cell(client).await {
+                    Some(name) if to == Some(name.as_str()) => {
+                        output::line(&format!("{name} serves"));
+                        Ok(())
+                    }
+                    _ => Err(Failure::failed(message)),
+                };
+            }
             Err(e) => return Err(Failure::unavailable(format!("nothing is handed over: {e}"))),
         }
     };
@@ -57,4 +66,11 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
     }
     output::line(&format!("{} serves", writer.holder_name));
     Ok(())
+}
+
+/// The name of the cell that serves with a valid lease.
+async fn serving_cell(client: &Client) -> Option<String> {
+    let writer = client.describe(ASK_WAIT).await.ok()?.writer;
+    let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
+    (writer.serves() && has_lease).then_some(writer.holder_name)
 }

@@ -45,6 +45,7 @@ mod hosts;
 mod hunt;
 mod journal_nodes_die;
 mod large_writes;
+mod manual;
 mod members;
 mod membership;
 mod merge;

@@ -1,0 +1,52 @@
+# The tour. `make up` would build for release first, so only its last command runs, with the tests' programs.
+unset REDOUBT_PROXY_LEASE_MS
+mkdir target
+ln -s "$PROGRAMS" target/release
+pick 'make up'
+up=$($picked --dry-run --no-print-directory -C "$REPOSITORY" | tail -n 1)
+spawn up bash -c "$up"
+eventually test -e .redoubt/cluster.json
+
+run 'set greeting'
+printed '^OK$'
+run 'get greeting'
+printed '^hello$'
+run 'export PATH'
+is "$PWD/target/release/redoubt" command -v redoubt
+run 'export REDOUBT_ENDPOINTS'
+run 'redoubt status'
+printed leader
+
+counts() { sed -En '/^[0-9]+$/p' "$WORK/logs/counter"; }
+has_counted() { (($(counts | wc -l) >= $1)); }
+counter_continues() { eventually has_counted $(($(counts | wc -l) + 3)); }
+touch "$WORK/logs/counter"
+start counter 'incr n'
+eventually has_counted 1
+
+eventually status_has '[.cells[] | select(.unfit == null)] | length == 2'
+# The second time, that cell certainly serves already.
+for _ in 1 2; do
+    run 'redoubt failover'
+    printed 'proxy-1 serves'
+done
+epoch=$(redoubt status --output json | jq .epoch)
+run 'kill -9'
+eventually status_has ".epoch > $epoch"
+counter_continues
+run 'redoubt events'
+printed 'proxy-1'
+
+run 'dev stop journal-1'
+counter_continues
+run 'dev stop journal-2'
+refused is OK timeout 1 redis-cli -p 7010 set without majority
+run 'dev start journal-1'
+counter_continues
+run 'dev start journal-2'
+eventually status_has 'all(.nodes[]; .error == null)'
+crash counter
+counts | sort --check --numeric-sort --unique
+
+run 'redoubt restore'
+rdb_has now.rdb greeting hello

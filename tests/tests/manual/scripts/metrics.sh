@@ -1,0 +1,26 @@
+# The page has no commands. Its tables must list exactly the metrics that the services serve.
+for number in 1 2 3; do start_node $number --metrics "127.0.0.1:910$number"; done
+bootstrap
+start_replay a --metrics 127.0.0.1:9104
+start_server a
+start_proxy a --metrics 127.0.0.1:9105
+eventually is OK client set key value
+
+# Some metrics appear only with a replica, after a compaction, or in client mode.
+start_redis replica 127.0.0.1 7202 --replicaof 127.0.0.1 7301
+await_replica
+redoubt compact
+start_redis target 10.0.0.9 6379
+spawn feeder redoubt-replay --into redis://10.0.0.9 --metrics 127.0.0.1:9106
+
+awk -F '|' '
+    /^Names begin with/ { split($0, parts, "`"); prefix = parts[2] }
+    /^\| `/ { gsub(/[{][^}]*[}]|[`,]/, "", $2); for (n = split($2, names, " "); n; n--) print prefix names[n] }
+' "$PAGE" | sort >listed
+# This one exists only while a replica differs.
+sed -i /^redoubt_replay_replica_differs$/d listed
+
+all_are_listed() {
+    curl -fsS http://127.0.0.1:910{1..6}/metrics | grep -o '^redoubt_[a-z_]*' | grep -v fold | sort -u | diff listed -
+}
+eventually all_are_listed

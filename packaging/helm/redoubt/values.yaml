@@ -9,6 +9,15 @@ imagePullSecrets: []
 # The name of the cluster's domain, which the addresses of the journal nodes end in.
 clusterDomain: cluster.local
 
+# Mutual TLS between all programs. Make the three Secrets before you install: docs/deploy.md has the commands.
+tls:
+  enabled: true
+  # Each Secret holds ca.pem, cert.pem and key.pem. The default name is that of the Service, with -node-tls, -cell-tls or -admin-tls.
+  secrets:
+    node: ""
+    cell: ""
+    admin: ""
+
 journal:
   # An odd number. How to add nodes later: docs/members.md.
   nodes: 3
@@ -40,7 +49,10 @@ cells:
         cpu: 500m
         memory: 1Gi
   replay:
+    # Further arguments of redoubt-replay, such as --archive=s3://bucket/path.
     args: []
+    # Sources of variables, such as a secretRef with the credentials of an object store.
+    envFrom: []
     resources:
       requests:
         cpu: 100m

@@ -71,3 +71,33 @@ readOnlyRootFilesystem: true
 capabilities:
   drop: [ALL]
 {{- end -}}
+
+{{/* A container's variables and mount for its certificate, and the pod's volume with the Secret of .role. */}}
+{{- define "redoubt.tlsEnv" -}}
+{{- if .Values.tls.enabled -}}
+- name: REDOUBT_CLUSTER_CA
+  value: /etc/redoubt/tls/ca.pem
+- name: REDOUBT_CLUSTER_CERT
+  value: /etc/redoubt/tls/cert.pem
+- name: REDOUBT_CLUSTER_KEY
+  value: /etc/redoubt/tls/key.pem
+{{- end -}}
+{{- end -}}
+
+{{- define "redoubt.tlsMount" -}}
+{{- if .Values.tls.enabled -}}
+- name: tls
+  mountPath: /etc/redoubt/tls
+  readOnly: true
+{{- end -}}
+{{- end -}}
+
+{{- define "redoubt.tlsVolumes" -}}
+{{- if .root.Values.tls.enabled -}}
+volumes:
+  - name: tls
+    secret:
+      secretName: {{ get .root.Values.tls.secrets .role | default (printf "%s-%s-tls" (include "redoubt.fullname" .root) .role) }}
+      defaultMode: 0440
+{{- end -}}
+{{- end -}}

@@ -21,6 +21,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       automountServiceAccountToken: false
+      {{- include "redoubt.tlsVolumes" (dict "root" . "role" "admin") | nindent 6 }}
       securityContext:
         {{- include "redoubt.podSecurity" . | nindent 8 }}
       containers:
@@ -31,6 +32,11 @@ spec:
           env:
             - name: REDOUBT_ENDPOINTS
               value: {{ include "redoubt.endpoints" . }}
+            {{- include "redoubt.tlsEnv" . | nindent 12 }}
+          {{- if .Values.tls.enabled }}
+          volumeMounts:
+            {{- include "redoubt.tlsMount" . | nindent 12 }}
+          {{- end }}
           securityContext:
             {{- include "redoubt.containerSecurity" . | nindent 12 }}
           resources:

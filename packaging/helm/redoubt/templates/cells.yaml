@@ -36,6 +36,8 @@ spec:
   ports:
     - name: redis
       port: 6379
+    - name: peer
+      port: 7400
     - name: metrics
       port: 9121
 ---
@@ -74,6 +76,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       automountServiceAccountToken: false
+      {{- include "redoubt.tlsVolumes" (dict "root" . "role" "cell") | nindent 6 }}
       securityContext:
         {{- include "redoubt.podSecurity" . | nindent 8 }}
       affinity:
@@ -90,12 +93,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- include "redoubt.tlsEnv" . | nindent 12 }}
           command:
             - redoubt-replay
             - --name=$(POD)
             - --listen=127.0.0.1:7301
             - --endpoints={{ include "redoubt.endpoints" . }}
-            - --fold-dir=/var/lib/redoubt
+            - --compact-dir=/var/lib/redoubt
             {{- with .Values.cells.replay.args }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -107,6 +111,11 @@ spec:
             - name: data
               mountPath: /var/lib/redoubt
               subPath: replay
+            {{- include "redoubt.tlsMount" . | nindent 12 }}
+          {{- with .Values.cells.replay.envFrom }}
+          envFrom:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
         - name: server
           restartPolicy: Always
           image: {{ .Values.cells.server.image }}
@@ -143,11 +152,15 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- include "redoubt.tlsEnv" . | nindent 12 }}
           command:
             - redoubt-proxy
             - --name=$(POD)
             - --listen=0.0.0.0:6379
             - --advertise=$(POD).{{ include "redoubt.domain" $of }}:6379
+            {{- if .Values.tls.enabled }}
+            - --peer-listen=$(POD).{{ include "redoubt.domain" $of }}:7400
+            {{- end }}
             - --upstream=127.0.0.1:7201
             - --replay=127.0.0.1:7301
             - --endpoints={{ include "redoubt.endpoints" . }}
@@ -159,6 +172,8 @@ spec:
           ports:
             - name: redis
               containerPort: 6379
+            - name: peer
+              containerPort: 7400
             - name: metrics
               containerPort: 9121
           readinessProbe:
@@ -181,6 +196,7 @@ spec:
             - name: data
               mountPath: /var/lib/redoubt
               subPath: proxy
+            {{- include "redoubt.tlsMount" . | nindent 12 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -59,6 +59,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       automountServiceAccountToken: false
+      {{- include "redoubt.tlsVolumes" (dict "root" . "role" "node") | nindent 6 }}
       securityContext:
         {{- include "redoubt.podSecurity" . | nindent 8 }}
       affinity:
@@ -73,6 +74,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- include "redoubt.tlsEnv" . | nindent 12 }}
           command:
             - redoubt-journal
             - --name=$(POD)
@@ -106,6 +108,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/redoubt
+            {{- include "redoubt.tlsMount" . | nindent 12 }}
   volumeClaimTemplates:
     - metadata:
         name: data

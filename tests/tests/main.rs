@@ -20,6 +20,7 @@ mod client_mode_filters;
 mod command_line;
 mod compare;
 mod configuration;
+mod deploy;
 mod dirty_read;
 mod drain;
 mod failover;

@@ -1,31 +1,39 @@
 //! What is packaged can be installed, runs as services of the system, and goes again.
 
-mod machine;
+pub(crate) mod machine;
+pub(crate) mod page;
 
-use machine::Machine;
-use redoubt_tests::{binary, eventually};
-use std::path::{Path, PathBuf};
+use machine::{Machine, System};
+use page::Page;
+use redoubt_tests::binary;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(60);
-const ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
+pub(crate) const SOON: Duration = Duration::from_secs(60);
+pub(crate) const PROGRAMS: [&str; 4] = ["redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay"];
 
-/// The Debian package of the programs that are tested.
-fn package(into: &Path) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/build");
-    let programs = binary("redoubt");
-    let built = Command::new(script)
-        .args([programs.parent().unwrap(), into, Path::new("deb")])
-        .env("PACKAGE_COMPRESSION", "none")
-        .output()
-        .unwrap();
-    assert!(
-        built.status.success(),
-        "{}",
-        String::from_utf8_lossy(&built.stderr)
+pub(crate) fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Runs a command that must succeed, and returns what it printed.
+pub(crate) fn output(command: &mut Command) -> String {
+    let ended = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
+    let [out, err] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(ended.status.success(), "{command:?}: {out}{err}");
+    out.trim().to_owned()
+}
+
+/// Packages the programs that are tested, into root's home directory. `kind` is deb or tar.
+pub(crate) fn package(system: &System, kind: &str) {
+    output(
+        Command::new(repository().join("packaging/build"))
+            .arg(binary("redoubt").parent().unwrap())
+            .arg(system.path("/root"))
+            .arg(kind)
+            .env("PACKAGE_COMPRESSION", "none"),
     );
-    PathBuf::from(String::from_utf8(built.stdout).unwrap().trim())
 }
 
 /// A further journal node on the same machine: the packaged unit, with another name.
@@ -45,13 +53,11 @@ fn further_node(machine: &Machine, name: &str) {
 
 #[tokio::test]
 async fn the_debian_package_is_installed_serves_and_is_removed() {
-    let packages = tempfile::tempdir().unwrap();
-    let package = package(packages.path());
-    let machine = Machine::boot(&package);
-    machine.run(&format!(
-        "dpkg --force-unsafe-io --install /{}",
-        package.file_name().unwrap().to_str().unwrap()
-    ));
+    let [install, purge] = Page::read("install.md").take("Debian package");
+    let system = System::unpack();
+    package(&system, "deb");
+    let machine = Machine::boot(&system);
+    install.run(&machine);
 
     // Nothing runs that nobody has configured, and a start that was asked for all the same says what is missing.
     for unit in ["redoubt-journal", "redoubt-replay", "redoubt-proxy"] {
@@ -68,20 +74,25 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         assert!(said.contains("required arguments were not provided"), "{said}");
     }
 
-    let node = |name: &str, port: u16| {
-        format!(
-            "[node]\nname = \"{name}\"\nlisten = \"127.0.0.1:{port}\"\ndir = \"/var/lib/redoubt/{name}\"\n"
-        )
-    };
-    let cell = "[replay]\nname = \"replay-a\"\n[proxy]\nname = \"a\"\nmetrics = \"127.0.0.1:9121\"\n";
-    let endpoints: Vec<_> = ENDPOINTS.split(',').collect();
-    let endpoints = format!("endpoints = {endpoints:?}\n");
-    machine.write(
-        "/etc/redoubt/redoubt.toml",
-        &(endpoints + &node("journal", 7101) + cell),
+    // The sample's examples, all on one host. The nodes have their certificate in their own table.
+    machine.run(
+        "redoubt certs certs --node 127.0.0.1 --cell 127.0.0.1 && cp certs/cell-*/* /etc/redoubt/tls \
+         && cp -r certs/node-* /etc/redoubt/tls/node && chown -R redoubt /etc/redoubt/tls/*",
     );
+    let sample = machine
+        .run(r"sed -E 's/^#([a-z])/\1/' /etc/redoubt/redoubt.toml")
+        .replace("10.0.0.3:7100", "127.0.0.1:7101")
+        .replace("10.0.0.4:7100", "127.0.0.1:7102")
+        .replace("10.0.0.5:7100", "127.0.0.1:7103")
+        .replace("10.0.0.1", "127.0.0.1")
+        .replace("[node]", "[node]\ncluster-cert = '/etc/redoubt/tls/node/cert.pem'\ncluster-key = '/etc/redoubt/tls/node/key.pem'");
+    machine.write("/etc/redoubt/redoubt.toml", &sample);
     for (name, port) in [("journal-2", 7102), ("journal-3", 7103)] {
-        machine.write(&format!("/etc/redoubt/{name}.toml"), &node(name, port));
+        let own = sample
+            .replace("journal-1", name)
+            .replace("redoubt/journal", &format!("redoubt/{name}"))
+            .replace("= \"127.0.0.1:7101", &format!("= \"127.0.0.1:{port}"));
+        machine.write(&format!("/etc/redoubt/{name}.toml"), &own);
         further_node(&machine, name);
     }
     machine.run("printf 'port 7201\\nreplicaof 127.0.0.1 7301\\n' >> /etc/redis/redis.conf");
@@ -89,15 +100,12 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
     // Each start returns when the program has said that it is ready.
     machine.run("systemctl daemon-reload && systemctl restart redis-server");
     machine.run("systemctl start redoubt-journal redoubt-journal-2 redoubt-journal-3");
-    machine.run(&format!("redoubt bootstrap --endpoints {ENDPOINTS}"));
+    machine.run(
+        "redoubt bootstrap --config /etc/redoubt/redoubt.toml \
+         --cluster-cert certs/admin/cert.pem --cluster-key certs/admin/key.pem",
+    );
     machine.run("systemctl enable --now redoubt-replay redoubt-proxy");
-    eventually("an acknowledged write", SOON, || async {
-        match machine.attempt("redis-cli -p 7000 set greeting hello").1 {
-            said if said == "OK" => Ok(()),
-            said => Err(said),
-        }
-    })
-    .await;
+    machine.until("redis-cli set greeting hello", "OK").await;
     let status = machine.run("systemctl status redoubt-proxy redoubt-journal");
     assert!(status.contains("Status: \"serves under epoch 1\""), "{status}");
     assert!(
@@ -115,19 +123,65 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         "{results}"
     );
     machine.run(&format!("systemctl start {units}"));
-    eventually("the value from before", SOON, || async {
-        match machine.attempt("redis-cli -p 7000 get greeting").1 {
-            said if said == "hello" => Ok(()),
-            said => Err(said),
-        }
-    })
-    .await;
+    machine.until("redis-cli get greeting", "hello").await;
 
     machine.run("dpkg --remove redoubt");
     let left = machine.run("ps -e -o comm= | grep redoubt || true");
     assert_eq!(left, "");
-    let said = machine.run("dpkg --purge redoubt");
+    let said = purge.run(&machine);
     assert!(said.contains("The data in /var/lib/redoubt is kept"), "{said}");
     assert!(!machine.path("/etc/redoubt").exists());
     assert!(machine.path("/var/lib/redoubt/journal").exists());
+}
+
+#[test]
+fn the_tarball_unpacks_and_its_programs_and_units_run() {
+    let [unpack, add_units] = Page::read("install.md").take("Tarball");
+    let system = System::unpack();
+    package(&system, "tar");
+    let machine = Machine::boot(&system);
+    unpack.run(&machine);
+    for program in PROGRAMS {
+        let version = machine.run(&format!("{program} --version"));
+        assert_eq!(version, format!("{program} {}", env!("CARGO_PKG_VERSION")));
+    }
+    add_units.run(&machine);
+
+    // The sample has TLS on: a node starts only once it has its certificate.
+    machine.run("sed -i -E 's/^#(name|dir) /\\1 /' /etc/redoubt/redoubt.toml");
+    assert!(!machine.attempt("systemctl start redoubt-journal").0);
+    let log = machine.run("systemctl stop redoubt-journal; journalctl --sync; journalctl --no-pager");
+    assert!(log.contains("/etc/redoubt/tls/"), "{log}");
+    machine.run(
+        "redoubt certs certs --node 127.0.0.1 && install -o redoubt -m 600 certs/node-*/* /etc/redoubt/tls",
+    );
+    machine.run("systemctl start redoubt-journal");
+    assert_eq!(machine.run("ps -o user= -C redoubt-journal"), "redoubt");
+}
+
+#[test]
+fn every_command_of_the_install_page_is_run_or_has_a_reason() {
+    let mut page = Page::read("install.md");
+    page.leave_to_other_tests(&["Debian package", "Tarball"]);
+    for (heading, command, reason) in [
+        (
+            "Building the packages",
+            "make packages",
+            "a release build takes minutes; the tests run its script on the tested programs",
+        ),
+        (
+            "Container image",
+            "docker build --file packaging/container/Containerfile --tag redoubt .",
+            "it needs a container engine",
+        ),
+        (
+            "From source",
+            "cargo install --locked --path cli --features programs",
+            "a release build takes minutes; `make lint` checks this feature",
+        ),
+    ] {
+        let [block] = page.take(heading);
+        block.not_run(&[command], reason);
+    }
+    page.assert_nothing_left();
 }

@@ -1,8 +1,11 @@
 //! A machine of its own for a Debian system: processes, network, mounts and control groups that nobody else sees, and systemd as its
 //! first process. Needs root, as a service manager does.
 
+use redoubt_tests::eventually;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -20,12 +23,15 @@ sh -c 'echo $$ > "$1/cgroup.procs"; shift; exec "$@"' sh "$group" \
 find "$group" -depth -type d -exec rmdir {} +
 "#;
 
-/// Mounts what a system expects, makes $0 the root, and starts systemd.
+/// Mounts what a system expects, makes an overlay of $0 the root, and starts systemd.
 const INSIDE: &str = r#"
 set -e
 umount "$0/mnt"
-mount --bind "$0" "$0"
-cd "$0"
+mount -t tmpfs tmpfs "$0/mnt"
+cd "$0/mnt"
+mkdir -m 755 changes work root
+mount -t overlay -o "lowerdir=$0,upperdir=changes,workdir=work" overlay root
+cd root
 mount -t proc proc proc
 mount -t sysfs sysfs sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
@@ -43,38 +49,60 @@ rmdir old
 exec env -i container=redoubt PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --log-target=journal --unit=multi-user.target
 "#;
 
-/// A running machine. It is gone with its handle.
-pub(super) struct Machine {
-    outside: Child,
-    /// systemd, as this machine sees it.
-    first: u32,
-    root: TempDir,
+/// What `make` has put into the target directory.
+pub(crate) fn made(name: &str, by: &str) -> PathBuf {
+    let exe = std::env::current_exe().unwrap();
+    let found = exe.ancestors().map(|dir| dir.join(name)).find(|p| p.exists());
+    found.unwrap_or_else(|| panic!("TARGET/{name} is not there: `make {by}` makes it"))
 }
 
-impl Machine {
-    /// Starts a system with the files that `make debian` has installed, and `also` copied to its root.
-    ///
-    /// # Panics
-    /// When they are not there, or it does not start.
-    pub(super) fn boot(also: &Path) -> Machine {
-        let exe = std::env::current_exe().unwrap();
-        let system = exe
-            .ancestors()
-            .map(|dir| dir.join("debian.tar"))
-            .find(|p| p.is_file());
-        let system = system.expect("TARGET/debian.tar is not there: `make debian` makes it");
+/// The files of a clean Debian system. Several machines can share them: each keeps its changes in memory.
+pub(crate) struct System(Rc<TempDir>);
+
+impl System {
+    pub(crate) fn unpack() -> System {
         let root = tempfile::tempdir().unwrap();
         let unpacked = Command::new("tar")
             .args(["--extract", "--exclude=./dev/*", "--directory"])
-            .args([root.path(), Path::new("--file"), &system])
+            .args([root.path(), Path::new("--file"), &made("debian.tar", "debian")])
             .status();
         assert!(unpacked.unwrap().success());
-        std::fs::copy(also, root.path().join(also.file_name().unwrap())).unwrap();
+        // A machine has nothing to fetch, and knows no name server.
+        for file in ["etc/apt/sources.list", "etc/resolv.conf"] {
+            std::fs::write(root.path().join(file), "").unwrap();
+        }
+        // The kernel is shared: its settings are not the machine's to change.
+        let sysctl = root.path().join("etc/systemd/system/systemd-sysctl.service");
+        std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
+        System(Rc::new(root))
+    }
 
-        let group = format!("redoubt-test-{}", std::process::id());
+    /// Where to put a file that all machines shall have, before the first one boots.
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        self.0.path().join(path.trim_start_matches('/'))
+    }
+}
+
+/// A running machine. It is gone with its handle.
+pub(crate) struct Machine {
+    outside: Child,
+    /// systemd, as this machine sees it.
+    first: u32,
+    _system: Rc<TempDir>,
+}
+
+impl Machine {
+    /// Starts a machine.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub(crate) fn boot(system: &System) -> Machine {
+        static BOOTED: AtomicU32 = AtomicU32::new(0);
+        let number = BOOTED.fetch_add(1, Ordering::Relaxed);
+        let group = format!("redoubt-test-{}-{number}", std::process::id());
         let outside = Command::new("unshare")
             .args(["--mount", "--propagation", "private", "sh", "-c", OUTSIDE])
-            .arg(root.path())
+            .arg(system.0.path())
             .args([&group, INSIDE])
             .stdin(Stdio::null())
             .spawn()
@@ -82,7 +110,7 @@ impl Machine {
         let mut machine = Machine {
             outside,
             first: 0,
-            root,
+            _system: Rc::clone(&system.0),
         };
         let end = Instant::now() + BOOT_DEADLINE;
         while !machine.is_up() {
@@ -114,7 +142,8 @@ impl Machine {
                 "env",
                 "-i",
                 "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
-                "sh",
+                "HOME=/root",
+                "bash",
                 "-c",
                 line,
             ])
@@ -123,8 +152,8 @@ impl Machine {
     }
 
     /// Runs a shell's line on it; returns whether it succeeded, and all that it said.
-    pub(super) fn attempt(&self, line: &str) -> (bool, String) {
-        let output = self.command(&format!("{{ {line}\n}} 2>&1")).output().unwrap();
+    pub(crate) fn attempt(&self, line: &str) -> (bool, String) {
+        let output = self.command(&format!("cd; {{ {line}\n}} 2>&1")).output().unwrap();
         (
             output.status.success(),
             String::from_utf8_lossy(&output.stdout).trim().to_owned(),
@@ -135,27 +164,45 @@ impl Machine {
     ///
     /// # Panics
     /// When it fails.
-    pub(super) fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         let (done, said) = self.attempt(line);
         assert!(done, "{line}: {said}");
         said
     }
 
+    /// Runs a line that changes nothing, or the same each time, until it prints `wanted`.
+    pub(crate) async fn until(&self, line: &str, wanted: &str) {
+        eventually(&format!("{wanted:?} from {line}"), super::SOON, || async {
+            let said = self.attempt(line).1;
+            if said == wanted { Ok(()) } else { Err(said) }
+        })
+        .await;
+    }
+
+    /// The id of its first process, which names its namespaces.
+    pub(crate) fn pid(&self) -> u32 {
+        self.first
+    }
+
     /// Writes a file of it.
-    pub(super) fn write(&self, path: &str, content: &str) {
+    pub(crate) fn write(&self, path: &str, content: &str) {
         std::fs::write(self.path(path), content).unwrap();
     }
 
     /// Where this machine sees a file of it.
-    pub(super) fn path(&self, path: &str) -> PathBuf {
-        self.root.path().join(path.trim_start_matches('/'))
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        Path::new(&format!("/proc/{}/root", self.first)).join(path.trim_start_matches('/'))
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() && self.first != 0 {
-            eprintln!("{}", self.attempt("journalctl --no-pager --lines=200").1);
+            eprintln!(
+                "{}",
+                self.attempt("journalctl --no-pager --lines=80 -u 'red*' -u 'run-*'")
+                    .1
+            );
         }
         // With the first process, all others end. What has made the machine then removes its control group.
         if let Some(first) = rustix::process::Pid::from_raw(self.first as i32) {

@@ -1,0 +1,239 @@
+//! docs/deploy.md alone leads from the package to a cluster with TLS, to a backup and back, and through an upgrade.
+//!
+//! The commands come out of the page. None is tried twice: the test waits only where the page tells its reader to.
+
+mod chart;
+mod compose;
+mod containers;
+mod site;
+
+use crate::packages::SOON;
+use crate::packages::machine::Machine;
+use crate::packages::page::{Block, Page};
+use redoubt_tests::eventually;
+use serde_json::Value;
+use site::{CELLS, HOSTS, NODES, STORE, Site};
+use std::collections::BTreeSet;
+
+/// An application. It adds numbers to a set, through both cells in turn, and notes those that were acknowledged.
+const WRITER: &str = r#"
+n=0
+while sleep 0.02; do
+    n=$((n + 1))
+    reply=$(redis-cli --tls --cacert /etc/redoubt/tls/ca.pem -h 10.0.0.$((n % 2 + 1)) -p 6380 sadd numbers $n)
+    [ "$reply" != 1 ] || echo $n >> /root/acknowledged
+done
+"#;
+
+#[tokio::test]
+async fn five_clean_hosts_are_set_up_backed_up_restored_and_upgraded_by_the_page() {
+    let mut page = Page::read("deploy.md");
+    page.leave_to_other_tests(&["Containers", "Kubernetes"]);
+    let site = Site::boot();
+    let bootstrap = set_up(&site, &mut page).await;
+    write_and_compact(&site, &mut page).await;
+    let _store = site.object_store().await;
+    back_up(&site, &mut page).await;
+    restore(&site, &mut page, &bootstrap).await;
+    upgrade(&site, &mut page).await;
+    reload_and_widen_the_sandbox(&site, &mut page).await;
+    page.assert_nothing_left();
+}
+
+/// The elements of a JSON array; none if it is missing.
+fn each(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+/// Whether a status shows three nodes in their roles, a cell that serves, and one that could take over.
+fn is_whole(status: &Value) -> bool {
+    let nodes = |role: &str| each(&status["nodes"]).filter(|node| node["role"] == role).count();
+    let stands_by = |cell: &Value| cell["writes"] == false && cell["unfit"].is_null();
+    (nodes("leader"), nodes("follower")) == (1, 2)
+        && status["writer"]["lease"] == "held"
+        && each(&status["cells"]).any(|cell| cell["writes"] == true)
+        && each(&status["cells"]).any(stands_by)
+        && each(&status["replicas"]).any(|replica| replica["state"] == "online")
+}
+
+async fn whole(site: &Site) -> Value {
+    site.shows("status", "a whole cluster", is_whole).await
+}
+
+/// Returns the block that bootstraps.
+async fn set_up(site: &Site, page: &mut Page) -> Block {
+    let [install] = page.take("1. Install");
+    for (name, n) in HOSTS.iter().zip(1..) {
+        let own = format!("NAME={name} ADDRESS=10.0.0.{n}");
+        install.with("NAME=a ADDRESS=10.0.0.1", &own).run(site.host(name));
+    }
+    let [certificates, common] = page.take("2. Make the certificates");
+    let [nodes, bootstrap] = page.take("3. Start the journal");
+    let [cells, status] = page.take("4. Start the cells");
+    for block in [&certificates, &common, &nodes, &bootstrap, &cells] {
+        site.follow(block);
+    }
+    let shown = whole(site).await;
+    assert!(
+        each(&shown["nodes"]).all(|node| node["is_open_to_all"] == false),
+        "{shown}"
+    );
+    println!("{}", site.follow(&status));
+    bootstrap
+}
+
+async fn write_and_compact(site: &Site, page: &mut Page) {
+    let [write, compact] = page.take("5. Write");
+    assert_eq!(site.follow(&write), "OK\nhello");
+    for port in [6379, 6380, 7201, 7301, 7400] {
+        let plain = format!("redis-cli -h 10.0.0.1 -p {port} ping");
+        let (answered, said) = site.host("b").attempt(&plain);
+        assert!(!answered, "port {port} answers without TLS: {said}");
+    }
+    site.follow(&compact);
+    site.shows("status", "a base with the key", |status| {
+        status["base"]["keys"] == 1
+    })
+    .await;
+}
+
+async fn back_up(site: &Site, page: &mut Page) {
+    let [configure, check] = page
+        .take("Backup")
+        .map(|block| block.with("my-bucket", "archive"));
+    let stand_in = format!("http://{STORE}\nAWS_ALLOW_HTTP=true");
+    site.follow(&configure.with("https://s3.us-east-1.amazonaws.com", &stand_in));
+    // One key is in the base, and this one only in the stream behind it.
+    assert_eq!(site.host("a").run("redis-cli set later too"), "OK");
+    let tail = whole(site).await["tail"].as_u64();
+    site.shows("status", "an archive up to the tail", |status| {
+        each(&status["replicas"])
+            .any(|r| r["address"].to_string().contains("s3://") && r["acked"].as_u64() >= tail)
+    })
+    .await;
+    println!("{}", site.follow(&check));
+}
+
+async fn restore(site: &Site, page: &mut Page, bootstrap: &Block) {
+    let [one_key, everything] = page
+        .take("Restore")
+        .map(|block| block.with("my-bucket", "archive"));
+    let said = site.follow(&one_key);
+    assert!(said.starts_with("1\n") && said.ends_with("\nhello"), "{said}");
+
+    let old = whole(site).await;
+    site.shows(
+        "archive list s3://archive/redis",
+        "an archive up to the tail",
+        |listed| listed["to"].as_u64() >= old["tail"].as_u64(),
+    )
+    .await;
+    // Every host loses its data. Only the store has it now.
+    for name in HOSTS {
+        site.host(name)
+            .run("systemctl stop 'redoubt-*' redis-server && rm -rf /var/lib/redoubt/* /var/lib/redis/*");
+    }
+    for name in NODES {
+        site.host(name).run("systemctl start redoubt-journal");
+    }
+    site.follow(bootstrap);
+    for name in CELLS {
+        site.host(name)
+            .run("systemctl start redis-server redoubt-replay redoubt-proxy");
+    }
+    assert_ne!(whole(site).await["cluster"], old["cluster"]);
+    assert_eq!(site.host("b").run("redis-cli dbsize"), "0");
+    let old = old["cluster"].as_str().unwrap();
+    let listed = site
+        .host("a")
+        .attempt(". ~/.exported; redoubt archive list s3://archive/redis")
+        .1;
+    assert!(listed.contains(old), "{listed}");
+    site.follow(&everything.with("OLD-ID", old));
+    assert_eq!(site.host("b").run("redis-cli mget greeting later"), "hello\ntoo");
+}
+
+fn acknowledged(client: &Machine) -> Vec<u32> {
+    let noted = std::fs::read_to_string(client.path("/root/acknowledged")).unwrap_or_default();
+    noted.lines().map(|line| line.parse().unwrap()).collect()
+}
+
+/// Waits until each cell has acknowledged five more writes.
+async fn writes_go_on(client: &Machine) {
+    let before = acknowledged(client).len();
+    eventually("writes through both cells", SOON, || async {
+        let new = acknowledged(client).split_off(before);
+        let odd = new.iter().filter(|n| *n % 2 == 1).count();
+        (odd.min(new.len() - odd) >= 5)
+            .then_some(())
+            .ok_or(format!("{new:?}"))
+    })
+    .await;
+}
+
+async fn upgrade(site: &Site, page: &mut Page) {
+    let [node, cell, failover] = page.take("Upgrade");
+    let client = site.host("journal-1");
+    client.write("/root/writer", WRITER);
+    client.run("systemd-run --unit writer sh /root/writer");
+    writes_go_on(client).await;
+    for name in NODES {
+        node.run(site.host(name));
+        whole(site).await;
+        writes_go_on(client).await;
+    }
+    let order = if whole(site).await["writer"]["name"] == "a" {
+        ["b", "a"]
+    } else {
+        ["a", "b"]
+    };
+    for name in order {
+        cell.run(site.host(name));
+        writes_go_on(client).await;
+        whole(site).await;
+        site.follow(&failover);
+        writes_go_on(client).await;
+    }
+    client.run("systemctl stop writer");
+
+    let held = site.host("a").run("redis-cli smembers numbers");
+    let held: BTreeSet<u32> = held.lines().map(|line| line.parse().unwrap()).collect();
+    let acknowledged = acknowledged(client);
+    let lost: Vec<_> = acknowledged.iter().filter(|n| !held.contains(n)).collect();
+    assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
+    println!(
+        "{} writes were acknowledged during the upgrade",
+        acknowledged.len()
+    );
+    for host in HOSTS.map(|name| site.host(name)) {
+        assert!(host.run("dpkg-query --show redoubt").ends_with("+next"));
+        let running = host.run("for pid in $(pgrep ^redoubt-); do readlink /proc/$pid/exe; done");
+        assert!(
+            running.contains("redoubt-") && !running.contains("(deleted)"),
+            "{running}"
+        );
+    }
+}
+
+async fn reload_and_widen_the_sandbox(site: &Site, page: &mut Page) {
+    let [reload, widen] = page.take("The units");
+    let processes = || HOSTS.map(|name| site.host(name).run("pgrep ^redoubt-"));
+    let before = processes();
+    for name in HOSTS {
+        site.host(name)
+            .run("sed -i 's/^name = \"/&new-/' /etc/redoubt/redoubt.toml");
+    }
+    site.follow(&reload);
+    for (name, unit) in [("a", "proxy"), ("b", "replay"), ("journal-1", "journal")] {
+        let told = format!("journalctl --unit redoubt-{unit} | grep -c 'restart.*name'");
+        site.host(name).until(&told, "1").await;
+    }
+    assert_eq!(processes(), before);
+
+    site.follow(&widen);
+    let in_sandbox = "nsenter --mount --target $(systemctl show --value --property MainPID redoubt-replay)";
+    site.host("a")
+        .run(&format!("{in_sandbox} touch /mnt/archive/file"));
+    let said = site.host("a").attempt(&format!("{in_sandbox} touch /mnt/file")).1;
+    assert!(said.contains("Read-only file system"), "{said}");
+}

@@ -1,0 +1,124 @@
+//! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/deploy.md.
+
+use super::containers::{Container, Engine, check, documents, text, tool};
+use super::each;
+use crate::packages::page::{Block, Page};
+use crate::packages::{output, repository};
+use serde_json::Value;
+use std::process::Command;
+
+const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
+/// Values that take the other branches of the templates.
+const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
+    journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
+    --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
+
+/// What the page's `helm install` would send to a cluster.
+fn render(install: &Block, values: &str) -> String {
+    let line = format!(
+        "{} {values}",
+        install
+            .with("helm install", "helm template --kube-version 1.29.0")
+            .text
+    );
+    output(Command::new("sh").args(["-ec", &line]).current_dir(repository()))
+}
+
+#[test]
+fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let validate = |version: &str, yaml: &str| {
+        check(
+            tool("kubernetes-validate").args(["--strict", "-k", version]),
+            yaml,
+        )
+    };
+    let (default, other) = (render(&install, ""), render(&install, OTHER_VALUES));
+    assert!(
+        !other.contains("tls") && !other.contains("peer-listen"),
+        "{other}"
+    );
+    for (version, yaml) in [("1.29", &default), ("1.37", &default), ("1.29", &other)] {
+        let (passed, said) = validate(version, yaml);
+        assert!(passed, "{said}");
+        // The checker only warns of a kind that it has no schema for.
+        assert_eq!(
+            said.matches("passed for").count(),
+            yaml.matches("\nkind: ").count(),
+            "{said}"
+        );
+    }
+    let (passed, said) = validate("1.29", &default.replace("secretName:", "secretsName:"));
+    assert!(!passed && said.contains("secretsName"), "{said}");
+}
+
+/// The containers of a workload's pod with this ordinal.
+fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
+    let name = format!("{}-{ordinal}", text(&workload["metadata"]["name"]));
+    let host = match workload["spec"]["serviceName"].as_str() {
+        Some(service) => format!("{name}.{service}.default.svc.cluster.local"),
+        None => name.clone(),
+    };
+    let spec = &workload["spec"]["template"]["spec"];
+    let mount = |mount: &Value| {
+        let volume = match each(&spec["volumes"]).find(|volume| volume["name"] == mount["name"]) {
+            Some(volume) => text(&volume["secret"]["secretName"]).to_owned(),
+            None => {
+                assert_eq!(
+                    mount["name"],
+                    workload["spec"]["volumeClaimTemplates"][0]["metadata"]["name"]
+                );
+                format!("{name}-{}", mount["subPath"].as_str().unwrap_or("data"))
+            }
+        };
+        (volume, text(&mount["mountPath"]).to_owned())
+    };
+    // The one variable without a value is the pod's name.
+    let variable = |v: &Value| format!("{}={}", text(&v["name"]), v["value"].as_str().unwrap_or(&name));
+    let container = |container: &Value| {
+        let words: Vec<_> = each(&container["command"]).map(text).collect();
+        Container {
+            host: host.clone(),
+            is_root: spec["securityContext"]["runAsNonRoot"] != true,
+            command: words.join(" ").replace("$(POD)", &name),
+            variables: each(&container["env"]).map(variable).collect(),
+            mounts: each(&container["volumeMounts"]).map(mount).collect(),
+        }
+    };
+    each(&spec["initContainers"])
+        .chain(each(&spec["containers"]))
+        .map(container)
+        .collect()
+}
+
+#[tokio::test]
+async fn its_pods_make_a_cluster_with_tls() {
+    let [certificates, secrets, install, status] = Page::read("deploy.md").take("Kubernetes");
+    status.not_run(
+        &["kubectl exec deployment/redoubt-admin -- redoubt status"],
+        NO_CLUSTER,
+    );
+    let rendered = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&rendered, render(&install, "")).unwrap();
+    let mut containers = Vec::new();
+    for resource in documents(rendered.path()) {
+        for ordinal in 0..resource["spec"]["replicas"].as_u64().unwrap_or(1) {
+            containers.extend(pod(&resource, ordinal));
+        }
+    }
+    let engine = Engine::boot(containers);
+    engine.assert_tls();
+    certificates.run(&engine.machine);
+    // Each Secret becomes a directory, as a pod sees it.
+    for line in secrets.text.lines() {
+        let secret = line
+            .strip_prefix("kubectl create secret generic ")
+            .and_then(|rest| rest.split_once(" --from-file "));
+        let (name, dir) = secret.unwrap_or_else(|| panic!("{NO_CLUSTER}, and nothing stands in for {line}"));
+        engine.machine.run(&format!(
+            "install -D -g redoubt -m 440 -t /volumes/{name} {dir}/*"
+        ));
+    }
+    engine.serves("sleep").await;
+}

@@ -1,0 +1,64 @@
+//! The compose file follows the Compose specification, and its services make a cluster with TLS.
+
+use super::containers::{Container, Engine, check, documents, text, tool};
+use super::each;
+use crate::packages::page::Page;
+use crate::packages::repository;
+
+const FILE: &str = "packaging/container/compose.yaml";
+
+#[test]
+fn the_file_passes_the_schema_and_a_wrong_field_does_not() {
+    let validate = |yaml: &str| {
+        check(
+            tool("check-jsonschema").args(["--builtin-schema", "vendor.compose-spec"]),
+            yaml,
+        )
+    };
+    let yaml = std::fs::read_to_string(repository().join(FILE)).unwrap();
+    let (passed, said) = validate(&yaml);
+    assert!(passed, "{said}");
+    let (passed, said) = validate(&yaml.replace("stop_grace_period", "stop_grace"));
+    assert!(!passed && said.contains("stop_grace"), "{said}");
+}
+
+#[tokio::test]
+async fn its_services_make_a_cluster_with_tls() {
+    let [up] = Page::read("deploy.md").take("Containers");
+    up.not_run(
+        &[
+            &format!("docker compose --file {FILE} up --detach"),
+            &format!("docker compose --file {FILE} run --rm bootstrap redoubt status"),
+        ],
+        "they need a container engine",
+    );
+    let file = documents(&repository().join(FILE)).remove(0);
+    let containers = file["services"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .map(|(name, service)| {
+            let variables = service["environment"].as_object().into_iter().flatten();
+            let mounts = each(&service["volumes"]).map(|mount| {
+                let (volume, path) = text(mount).trim_end_matches(":ro").split_once(':').unwrap();
+                assert!(file["volumes"].get(volume).is_some(), "{volume} is not declared");
+                (volume.to_owned(), path.to_owned())
+            });
+            Container {
+                host: name.clone(),
+                is_root: service["user"] == "0:0",
+                command: text(&service["command"]).to_owned(),
+                variables: variables
+                    .map(|(name, value)| format!("{name}={}", text(value)))
+                    .collect(),
+                mounts: mounts.collect(),
+            }
+        });
+    let engine = Engine::boot(containers.collect());
+    engine.assert_tls();
+    // Every `up` runs it, so it must work on volumes that it has filled before.
+    for _ in 0..2 {
+        engine.complete("sh -c 'redoubt certs", "");
+    }
+    engine.serves("redoubt bootstrap").await;
+}

@@ -1,0 +1,176 @@
+//! Runs the containers of a chart or a compose file without a container engine.
+//!
+//! Each is a transient unit on one machine, with its own command, variables, user and mounts, and a read-only root. Each host name gets an address
+//! on loopback, which takes the place of 0.0.0.0 and 127.0.0.1. This shows that arguments, names and certificates fit together. It shows nothing
+//! about images, probes or scheduling.
+
+use super::is_whole;
+use crate::packages::machine::{Machine, System, made};
+use crate::packages::{PROGRAMS, SOON, output};
+use redoubt_tests::{binary, eventually};
+use serde_json::Value;
+use std::path::Path;
+use std::process::Command;
+
+/// A program that `make schemas` installs.
+pub(super) fn tool(name: &str) -> Command {
+    Command::new(made(&format!("tools/schemas/bin/{name}"), "schemas"))
+}
+
+/// Whether a checker accepts this YAML, and what it says.
+pub(super) fn check(checker: &mut Command, yaml: &str) -> (bool, String) {
+    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+    std::fs::write(&file, yaml).unwrap();
+    let ended = checker.arg(file.path()).output().unwrap();
+    (
+        ended.status.success(),
+        String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap(),
+    )
+}
+
+/// The documents of a YAML file.
+pub(super) fn documents(file: &Path) -> Vec<Value> {
+    let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
+    serde_json::from_str(&output(tool("python").args(["-c", script]).arg(file))).unwrap()
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
+}
+
+pub(super) struct Container {
+    /// The name that others reach it by. The containers of a pod share one.
+    pub(super) host: String,
+    pub(super) is_root: bool,
+    /// As a shell reads it.
+    pub(super) command: String,
+    /// NAME=value.
+    pub(super) variables: Vec<String>,
+    /// A directory below /volumes, and where the container sees it.
+    pub(super) mounts: Vec<(String, String)>,
+}
+
+pub(super) struct Engine {
+    pub(super) machine: Machine,
+    containers: Vec<Container>,
+}
+
+impl Engine {
+    pub(super) fn boot(containers: Vec<Container>) -> Engine {
+        let system = System::unpack();
+        for program in PROGRAMS {
+            std::fs::copy(binary(program), system.path("/usr/bin").join(program)).unwrap();
+        }
+        let engine = Engine {
+            machine: Machine::boot(&system),
+            containers,
+        };
+        let hosts: Vec<_> = engine
+            .containers
+            .iter()
+            .map(|c| format!("{} {}\n", engine.address(c), c.host))
+            .collect();
+        engine.machine.write("/etc/hosts", &hosts.concat());
+        engine
+            .machine
+            .run("systemctl stop redis-server && useradd --uid 10001 redoubt && mkdir /volumes");
+        engine
+    }
+
+    fn address(&self, container: &Container) -> String {
+        let first = self
+            .containers
+            .iter()
+            .position(|other| other.host == container.host);
+        format!("127.0.1.{}", first.unwrap() + 1)
+    }
+
+    /// The containers whose command begins so. There must be one.
+    fn running(&self, program: &str) -> Vec<&Container> {
+        let found: Vec<_> = self
+            .containers
+            .iter()
+            .filter(|c| c.command.starts_with(program))
+            .collect();
+        assert!(!found.is_empty(), "no container runs {program}");
+        found
+    }
+
+    /// The shell's line that runs a command in a container. `options` are for systemd-run.
+    fn line(&self, container: &Container, options: &str, command: &str) -> String {
+        let user = if container.is_root { "root" } else { "redoubt" };
+        let mut line = format!("systemd-run --quiet {options} --uid {user} -p ProtectSystem=strict");
+        for variable in &container.variables {
+            line += &format!(" --setenv {variable}");
+        }
+        for (volume, path) in &container.mounts {
+            let volume = format!("/volumes/{volume}");
+            line = format!(
+                "[ -d {volume} ] || install -d -o {user} {volume}; {line} -p BindPaths={volume}:{path}"
+            );
+            // What the images set.
+            if path == "/data" || path == "/var/lib/redoubt" {
+                line += &format!(" --working-directory {path} --setenv TMPDIR={path}");
+            }
+        }
+        let own = self.address(container);
+        format!(
+            "{line} {}",
+            command.replace("0.0.0.0", &own).replace("127.0.0.1", &own)
+        )
+    }
+
+    /// Runs the containers of `program` to their end, with further arguments.
+    pub(super) fn complete(&self, program: &str, arguments: &str) {
+        for container in self.running(program) {
+            let command = format!("{} {arguments}", container.command);
+            self.machine.run(&self.line(container, "--pipe", &command));
+        }
+    }
+
+    fn start(&self, program: &str, arguments: &str) {
+        for container in self.running(program) {
+            let command = format!("{} {arguments}", container.command);
+            self.machine.run(&self.line(container, "", &command));
+        }
+    }
+
+    /// Checks all arguments, starts the cluster, and writes through each cell. `redoubt` runs in the container of the program `admin`.
+    pub(super) async fn serves(&self, admin: &str) {
+        self.machine.write("/etc/empty.toml", "");
+        for program in &PROGRAMS[1..] {
+            self.complete(program, "--config /etc/empty.toml --check-config");
+            self.start(program, "");
+        }
+        self.start("redis-server", "--bind 0.0.0.0 --bind-source-addr 0.0.0.0");
+        self.complete("redoubt bootstrap", "");
+        let as_admin = |command| self.line(self.running(admin)[0], "--pipe", command);
+        let status = as_admin("redoubt status --output json");
+        eventually("a whole cluster", SOON, || async {
+            let said = self.machine.attempt(&status).1;
+            serde_json::from_str(&said).ok().filter(is_whole).ok_or(said)
+        })
+        .await;
+        let proxies = self.running("redoubt-proxy");
+        let counted: Vec<_> = proxies
+            .iter()
+            .map(|proxy| self.machine.run(&format!("redis-cli -h {} incr n", proxy.host)))
+            .collect();
+        assert_eq!(counted, ["1", "2"]);
+        self.machine.run(&as_admin("redoubt compact"));
+    }
+
+    /// Every program has a certificate, and cells pass clients on with it.
+    pub(super) fn assert_tls(&self) {
+        for container in self.running("redoubt") {
+            let has_one = container
+                .variables
+                .iter()
+                .any(|v| v.starts_with("REDOUBT_CLUSTER_CERT="));
+            assert!(has_one, "no certificate for {}", container.command);
+        }
+        for proxy in self.running("redoubt-proxy") {
+            assert!(proxy.command.contains("--peer-listen"), "{}", proxy.command);
+        }
+    }
+}

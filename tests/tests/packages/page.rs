@@ -1,0 +1,100 @@
+//! The commands of a page in docs/. A test takes them out heading by heading, and fails when the page has one that it does not expect.
+
+use super::machine::Machine;
+use super::repository;
+
+/// A block of commands.
+pub(crate) struct Block {
+    heading: String,
+    pub(crate) text: String,
+}
+
+/// The blocks that no test has taken yet.
+pub(crate) struct Page(Vec<Block>);
+
+impl Page {
+    pub(crate) fn read(name: &str) -> Page {
+        Page::parse(&std::fs::read_to_string(repository().join("docs").join(name)).unwrap())
+    }
+
+    fn parse(text: &str) -> Page {
+        let (mut blocks, mut heading, mut lines) = (Vec::new(), "", text.lines());
+        while let Some(line) = lines.next() {
+            assert!(
+                !line.starts_with("    "),
+                "commands belong in a fenced block: {line}"
+            );
+            if line.starts_with('#') {
+                heading = line.trim_start_matches(['#', ' ']);
+            } else if line.trim().starts_with("```") {
+                let body: Vec<_> = lines.by_ref().take_while(|line| line.trim() != "```").collect();
+                blocks.push(Block {
+                    heading: heading.to_owned(),
+                    text: body.join("\n"),
+                });
+            }
+        }
+        Page(blocks)
+    }
+
+    /// Takes all blocks below a heading. There must be exactly `N`.
+    pub(crate) fn take<const N: usize>(&mut self, heading: &str) -> [Block; N] {
+        let taken: Vec<_>;
+        (taken, self.0) = self.0.drain(..).partition(|block| block.heading == heading);
+        let count = taken.len();
+        taken
+            .try_into()
+            .unwrap_or_else(|_| panic!("{heading:?} has {count} blocks, and the test knows {N}"))
+    }
+
+    pub(crate) fn leave_to_other_tests(&mut self, headings: &[&str]) {
+        self.0.retain(|block| !headings.contains(&&*block.heading));
+    }
+
+    pub(crate) fn assert_nothing_left(self) {
+        let left: Vec<_> = self.0.iter().map(|block| &block.text).collect();
+        assert!(left.is_empty(), "no test runs {left:#?}");
+    }
+}
+
+impl Block {
+    /// The block with a value of the reader's own in the place of an example.
+    pub(crate) fn with(&self, example: &str, own: &str) -> Block {
+        assert!(self.text.contains(example), "no {example:?} in {}", self.text);
+        Block {
+            heading: self.heading.clone(),
+            text: self.text.replace(example, own),
+        }
+    }
+
+    /// Runs the block once, and returns what it printed. Every command must succeed. Exported variables last, as in a shell that stays open.
+    pub(crate) fn run(&self, machine: &Machine) -> String {
+        machine.run(&format!(
+            "set -eo pipefail; touch ~/.exported; . ~/.exported\n{}\nexport -p > ~/.exported",
+            self.text
+        ))
+    }
+
+    /// Says why the block is not run. It must hold these commands and no others.
+    pub(crate) fn not_run(&self, commands: &[&str], reason: &str) {
+        let lines: Vec<_> = self.text.lines().collect();
+        assert_eq!(
+            lines, commands,
+            "only the listed commands are excused, because {reason}"
+        );
+    }
+}
+
+#[test]
+#[should_panic(expected = "no test runs")]
+fn a_command_below_a_new_heading_is_noticed() {
+    let mut page = Page::parse("# Old\n```sh\ntrue\n```\n# New\n```sh\nfalse\n```");
+    let [_] = page.take("Old");
+    page.assert_nothing_left();
+}
+
+#[test]
+#[should_panic(expected = "has 2 blocks")]
+fn a_new_block_below_a_known_heading_is_noticed() {
+    let [_] = Page::parse("# Old\n```sh\n# On a\ntrue\n```\n```sh\nfalse\n```").take("Old");
+}

@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
+use redoubt_security::redact;
 use redoubt_types::{Base, BaseName, ClusterId, JournalName, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -89,11 +90,14 @@ impl Archive {
     /// [`ArchiveError::Url`].
     pub fn at(url: &str) -> Result<Self, ArchiveError> {
         let Located { store, root } = Located::parse(url).map_err(|why| ArchiveError::Url {
-            url: url.to_owned(),
-            why,
+            url: redact(url),
+            why: redact(&why),
         })?;
+        // The URL also tells archives apart, and Azure's name the container before an `@`.
+        let has_secret =
+            url::Url::parse(url).is_ok_and(|url| url.password().is_some() || url.query().is_some());
         Ok(Archive {
-            url: url.to_owned(),
+            url: if has_secret { redact(url) } else { url.to_owned() },
             store,
             root,
         })
@@ -109,7 +113,7 @@ impl Archive {
         }
     }
 
-    /// Where it is, as it was said.
+    /// Where it is, as it was said, without credentials.
     pub fn url(&self) -> &str {
         &self.url
     }

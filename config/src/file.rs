@@ -3,6 +3,7 @@
 //! People's editors, spreadsheets and copies from elsewhere leave their marks. What can't be misunderstood is read: a byte order mark, line ends
 //! of Windows, `Lease_MS` for `lease-ms`, comments in Latin-1. All else is refused, with the line.
 
+use crate::keys::is_shared;
 use redoubt_env::files::read_through;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,6 +12,9 @@ use toml::de::{DeTable, DeValue};
 
 /// Bytes of a file at most. One with every key and its comments has some 40 KB.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
+
+/// Messages don't quote the value of a key with one of these words in it. The key may be one that a user guessed, such as `password`.
+const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "auth", "into"];
 
 /// What a file says.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -110,7 +114,7 @@ impl Reading<'_> {
                 continue;
             }
             match (table, value.get_ref()) {
-                (None, DeValue::Table(content)) => {
+                (None, DeValue::Table(content)) if !is_shared(&key) || !self.is_inline(value) => {
                     self.file.tables.push((key.clone(), line));
                     self.table(Some(&key), content);
                 }
@@ -125,6 +129,11 @@ impl Reading<'_> {
                 },
             }
         }
+    }
+
+    /// Whether a table is written as a value, `key = { … }`.
+    fn is_inline(&self, table: &Spanned<DeValue<'_>>) -> bool {
+        self.text.as_bytes().get(table.span().start) == Some(&b'{')
     }
 
     fn values(&self, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, String> {
@@ -152,7 +161,7 @@ impl Reading<'_> {
             }
         };
         if !self.is_utf8 && text.contains(char::REPLACEMENT_CHARACTER) {
-            return Err(format!("is not saved as UTF-8: {text:?}"));
+            return Err("is not saved as UTF-8".to_owned());
         }
         Ok(text)
     }
@@ -175,5 +184,8 @@ fn usual_fault(text: &str, line: usize) -> Option<String> {
     let bare = value.trim_matches(['“', '”', '„', '‘', '’']);
     let is_text = !bare.is_empty() && !bare.contains(['"', '\'', '[', '{']);
     let is_fault = is_text && DeValue::parse(value).is_err();
-    is_fault.then(|| format!("text stands in quotes, {bare:?}"))
+    let key = key.to_lowercase();
+    let is_secret = SECRET_WORDS.iter().any(|word| key.contains(word));
+    let shown = if is_secret { "***" } else { bare };
+    is_fault.then(|| format!("text stands in quotes, {shown:?}"))
 }

@@ -4,6 +4,7 @@ use crate::file::{Entry, File};
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, Command};
+use redoubt_security::redact;
 use std::error::Error;
 
 /// One of Redoubt's programs.
@@ -20,7 +21,8 @@ pub enum Program {
 }
 
 /// Flags that mean the same to all programs that have them. They stand above the tables, and their variables name no program.
-const SHARED: [&str; 9] = [
+const SHARED: [&str; 10] = [
+    "log-level",
     "endpoints",
     "journal",
     "cluster",
@@ -94,7 +96,20 @@ pub(crate) fn with_variables(command: Command, program: Program) -> Command {
         Some(variable) if arg.get_env().is_none() => arg.env(variable),
         _ => arg,
     });
-    command.mut_subcommands(|sub| with_variables(sub, program))
+    command
+        .mut_args(hide_secret_variable)
+        .mut_subcommands(|sub| with_variables(sub, program))
+}
+
+/// `--help` shows the value of each variable. This hides one that contains credentials.
+fn hide_secret_variable(arg: Arg) -> Arg {
+    let value = arg.get_env().and_then(std::env::var_os).unwrap_or_default();
+    let value = value.to_string_lossy();
+    if redact(&value) == value {
+        arg
+    } else {
+        arg.hide_env_values(true)
+    }
 }
 
 /// A flag's variable. A renamed flag uses the variable of its older name if only that one is set.
@@ -218,10 +233,12 @@ fn unknown_table(table: &str, line: usize) -> String {
 }
 
 fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let is_far = |known: &str| strsim::damerau_levenshtein(word, known) > 1;
     known
         .map(|known| (strsim::jaro_winkler(word, known), known))
-        .filter(|(alike, _)| *alike > ALIKE)
-        .max_by(|(a, _), (b, _)| a.total_cmp(b))
+        .filter(|(alike, known)| *alike > ALIKE || !is_far(known))
+        // A key that is one slip away wins: Jaro-Winkler overrates long common beginnings and underrates short keys.
+        .min_by(|(a, one), (b, other)| is_far(one).cmp(&is_far(other)).then(b.total_cmp(a)))
         .map(|(_, known)| known)
 }
 
@@ -235,7 +252,7 @@ fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
         return Some(format!("{key:?} in line {line} takes one value, and no list"));
     }
     values.iter().find_map(|value| {
-        let why = refusal_of_value(arg, value)?;
+        let why = refusal_of_value(arg, value).or_else(|| refusal_of_address(arg, value))?;
         // What help does not show may be secret.
         let value = if arg.is_hide_env_values_set() {
             "what it is".to_owned()
@@ -246,6 +263,27 @@ fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
     })
 }
 
+/// Checks the form of an address, which the program itself would find wrong only when it binds or connects.
+/// The flag's value name lists the forms: `HOST:PORT|none`.
+fn refusal_of_address(arg: &Arg, value: &str) -> Option<String> {
+    let forms = arg
+        .get_value_names()?
+        .first()
+        .filter(|name| name.starts_with("HOST:PORT"))?;
+    let is_good = |address: &str| {
+        address.is_empty()
+            || address
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+            || (forms.ends_with("|none") && address == "none")
+            || (forms.ends_with("|unix:PATH") && address.starts_with("unix:"))
+    };
+    let mut addresses = value
+        .split(|c| Some(c) == arg.get_value_delimiter())
+        .map(str::trim);
+    (!addresses.all(is_good)).then(|| format!("write {}", forms.replace('|', " or ")))
+}
+
 /// Asks clap, with a command line of nothing but this flag.
 fn refusal_of_value(arg: &Arg, value: &str) -> Option<String> {
     if let ArgAction::SetTrue = arg.get_action() {
@@ -254,6 +292,7 @@ fn refusal_of_value(arg: &Arg, value: &str) -> Option<String> {
     let alone = Arg::new("alone")
         .long("alone")
         .action(arg.get_action().clone())
+        .ignore_case(arg.is_ignore_case_set())
         .value_delimiter(arg.get_value_delimiter())
         .value_parser(arg.get_value_parser().clone());
     let line = [format!("--alone={value}")];

@@ -15,9 +15,10 @@
 use crate::FILE_VARIABLE;
 use crate::file::{Entry, File};
 use crate::keys::{Program, is_named};
+use crate::log::{LOG_LEVEL, Level};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, Id};
+use clap::{Arg, ArgAction, ArgMatches, Command, Id, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -54,6 +55,18 @@ impl Given {
     /// Whether a switch is on. Where a line is wrong, clap may not have come to it.
     pub(crate) fn is_on(&self, switch: &str) -> bool {
         self.matches.get_one(switch).copied().unwrap_or(false)
+    }
+
+    /// The log level, if a flag or its variable sets one.
+    pub(crate) fn log_level(&self) -> Option<Level> {
+        let arg = self
+            .command
+            .get_arguments()
+            .find(|arg| arg.get_id() == LOG_LEVEL)?;
+        if self.is_flag(arg) {
+            return self.matches.get_one(LOG_LEVEL).copied();
+        }
+        Level::from_str(variable(arg)?.to_str()?, true).ok()
     }
 
     /// The file that is named.

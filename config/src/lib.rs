@@ -16,7 +16,9 @@
 mod file;
 mod keys;
 mod layers;
+mod log;
 mod sample;
+mod service;
 mod source;
 mod units;
 
@@ -24,12 +26,15 @@ mod units;
 mod tests;
 
 pub use keys::Program;
+pub use service::Service;
 pub use source::Source;
 pub use units::{bytes, duration, duration_shown, milliseconds, seconds, size_shown};
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, Command, Parser};
 use file::File;
+use log::Level;
+use redoubt_security::redact;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -51,7 +56,7 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
             Err(ExitCode::SUCCESS)
         }
         Err(Refusal::Arguments(error, file)) => {
-            let _ = error.print();
+            print_without_secrets(&error);
             if let Some(file) = file.filter(|_| error.use_stderr()) {
                 let _ = writeln!(
                     std::io::stderr(),
@@ -67,6 +72,33 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
             }
             Err(ExitCode::from(2))
         }
+    }
+}
+
+/// clap quotes a value that it refuses, and that may be a URL with a password.
+fn print_without_secrets(error: &clap::Error) {
+    let text = error.to_string();
+    let shown = redact_refusal(&text);
+    // A closed pipe leaves nobody to tell.
+    let _ = if error.use_stderr() && shown != text {
+        std::io::stderr().write_all(shown.as_bytes())
+    } else {
+        error.print()
+    };
+}
+
+/// Redacts a refused value and the reason. A `/` in a password makes a URL parser take the text before it for the host, and the reason
+/// may quote that host.
+fn redact_refusal(text: &str) -> String {
+    let false_host = || {
+        let (login, _) = text.split_once("://")?.1.rsplit_once('@')?;
+        let (authority, _) = login.split_once(['/', '?', '#'])?;
+        authority.rsplit('@').next().filter(|host| !host.is_empty())
+    };
+    let shown = redact(text);
+    match false_host() {
+        Some(host) => shown.replace(host, "HOST"),
+        None => shown,
     }
 }
 
@@ -102,7 +134,7 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<Asked<T>, Re
     let is_check = given.is_on("check-config");
     let path = given.file();
     let file = match &path {
-        Some(path) => read_file(path, &command, program)?,
+        Some(path) => read_file(path, &command, program).map_err(Refusal::File)?,
         None if is_check => {
             let why = format!("name the file to check: --config FILE, or the variable {FILE_VARIABLE}");
             return Err(command.error(ErrorKind::MissingRequiredArgument, why).into());
@@ -116,20 +148,22 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<Asked<T>, Re
             .and_then(|matches| T::from_arg_matches(&matches).map_err(|e| e.format(&mut T::command())))
             .map_err(|error| Refusal::Arguments(error, path.clone()))?;
         if !is_check {
-            return Ok(Asked::Run(args, Source::new(path, program, file, &command)));
+            let mut source = Source::new(path, program, file, &command);
+            source.fixed_filter = given.log_level().map(Level::directives).or_else(log::rust_log);
+            return Ok(Asked::Run(args, source));
         }
     }
     let path = path.map(|path| path.display().to_string()).unwrap_or_default();
     Ok(Asked::Print(format!("{path} is good for {}\n", program.binary())))
 }
 
-fn read_file(path: &Path, command: &Command, program: Program) -> Result<File, Refusal> {
+fn read_file(path: &Path, command: &Command, program: Program) -> Result<File, Vec<String>> {
     let file = File::read(path).and_then(|file| match keys::problems(&file, command, program) {
         none if none.is_empty() => Ok(file),
         problems => Err(problems),
     });
-    let named = |problem| format!("{}: {problem}", path.display());
-    file.map_err(|problems| Refusal::File(problems.into_iter().map(named).collect()))
+    let named = |problem: String| format!("{}: {}", path.display(), redact_refusal(&problem));
+    file.map_err(|problems| problems.into_iter().map(named).collect())
 }
 
 /// The program's command line, with a variable for each flag that is a key, and with the flags of this crate.
@@ -148,15 +182,16 @@ fn command<T: Parser>(program: Program) -> Command {
     };
     let own = [
         config,
-        flag("check-config", "Check the configuration, and end"),
+        flag("check-config", "Check the configuration and exit"),
         flag(
             "print-config",
-            "Print a configuration file with every key, its meaning and its default, and end",
+            "Print a configuration file with every key, its meaning and its default, and exit",
         ),
     ];
     let own = own.map(|arg| {
         arg.global(true)
             .help_heading("Configuration (docs/configuration.md)")
     });
-    keys::with_variables(T::command(), program).args(own)
+    let log_level = (program != Program::Cli).then(Level::flag);
+    keys::with_variables(T::command().args(log_level), program).args(own)
 }

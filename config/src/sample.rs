@@ -18,8 +18,7 @@ pub(crate) fn sample(command: &Command, program: Program) -> String {
         .partition(|arg| arg.get_long().is_some_and(is_shared));
     let mut text = comment(&about);
     if !shared.is_empty() {
-        text +=
-            "\n# For all programs of a host. What stands below a table's name is for that program alone.\n";
+        text += "\n# For all programs of a host. Keys in a table apply only to that program.\n";
         text.extend(shared.into_iter().map(key));
     }
     text += &format!("\n[{}]\n", program.table());

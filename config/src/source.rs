@@ -3,17 +3,20 @@
 use crate::file::File;
 use crate::keys::{self, Program};
 use crate::layers::entry_for;
-use clap::{Arg, Command};
+use crate::log::Level;
+use clap::{Arg, Command, ValueEnum};
 use std::path::PathBuf;
 
 /// Where a running program's settings came from.
 #[derive(Debug)]
 pub struct Source {
-    path: Option<PathBuf>,
-    program: Program,
+    pub(crate) path: Option<PathBuf>,
+    pub(crate) program: Program,
     /// As it was at the start.
-    file: File,
-    command: Command,
+    pub(crate) file: File,
+    pub(crate) command: Command,
+    /// The log filter of a flag or a variable, which overrides the file.
+    pub(crate) fixed_filter: Option<String>,
 }
 
 impl Source {
@@ -23,32 +26,16 @@ impl Source {
             program,
             file,
             command: command.clone(),
+            fixed_filter: None,
         }
     }
 
-    /// What to tell at SIGHUP, which changes no key: those of the file that are others by now count only after a restart. `None` if the program was
-    /// started without a file.
-    pub fn at_hangup(&self) -> Option<String> {
-        let path = self.path.as_ref()?;
-        let changed = match File::read(path) {
-            Ok(now) => self.changed(&now),
-            Err(problems) => {
-                return Some(format!(
-                    "{} has become bad: {}",
-                    path.display(),
-                    problems.join("; ")
-                ));
-            }
-        };
-        Some(if changed.is_empty() {
-            format!("{} says what it said at the start", path.display())
-        } else {
-            format!(
-                "{} has changed, which counts after a restart: {}",
-                path.display(),
-                changed.join(", ")
-            )
-        })
+    /// The log level that a checked file sets.
+    pub(crate) fn level(&self, file: &File) -> Level {
+        let value = entry_for(&Level::flag(), self.program, file).and_then(|entry| entry.values.first());
+        value
+            .and_then(|value| Level::from_str(value, true).ok())
+            .unwrap_or_default()
     }
 
     /// The program's keys that `now` sets otherwise.

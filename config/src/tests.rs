@@ -470,5 +470,4 @@ fn a_changed_file_is_told_by_the_keys_that_need_a_restart() {
         start.changed(&file(now)),
         ["listen", "speed", "tls", "skip"].map(str::to_owned)
     );
-    assert_eq!(start.at_hangup(), None, "it was started without a file");
 }

@@ -2,19 +2,19 @@
 
 use clap::{Parser, value_parser};
 use redoubt_archive::Archive;
-use redoubt_config::{Program, Source, bytes, duration_shown, seconds, size_shown};
+use redoubt_config::{Program, Service, bytes, duration_shown, seconds, size_shown};
 use redoubt_env::{Env, raise_open_files};
 use redoubt_journal::base::{FoldAfter, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
 use redoubt_journal::segment::Options;
+use redoubt_journal::server::ConnectionLimits;
 use redoubt_metrics::Place;
 use redoubt_security::ClusterTls;
-use std::io::IsTerminal;
+use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// One node of a quorum journal for Redis. It waits to be bootstrapped together with its peers:
 /// `redoubt bootstrap --endpoints A,B,C`.
@@ -25,7 +25,7 @@ struct Args {
     #[arg(long)]
     name: String,
     /// Address for clients and other nodes.
-    #[arg(long, default_value = "127.0.0.1:7101")]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7101")]
     listen: String,
     /// Addresses of the other nodes. Needed only if all of them have moved since this node last ran.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
@@ -36,6 +36,13 @@ struct Args {
     /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
     #[arg(long, value_name = "FILE", requires = "metrics")]
     metrics_token_file: Option<PathBuf>,
+    /// Maximum new connections per second from one host, on each port.
+    #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
+    connection_rate_max: u32,
+    /// Maximum connections of readers. Nodes, writers and admins are counted separately. [default: 4096, or a third of the limit of
+    /// open files if that is less]
+    #[arg(long, value_name = "N")]
+    readers_max: Option<usize>,
     /// The data directory. The node creates and formats it if it is missing or empty.
     #[arg(long)]
     dir: PathBuf,
@@ -95,20 +102,17 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=error"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
-        .init();
     let (args, source) = match redoubt_config::arguments::<Args>(Program::Node) {
         Ok(given) => given,
         Err(exit) => return exit,
     };
+    let service = Service::start(source);
     // A socket for each peer, tail and append stream, and a file for each editlog that is read.
-    if let Err(error) = raise_open_files() {
+    let files = raise_open_files().unwrap_or_else(|error| {
         tracing::warn!(%error, "the limit of open files can't be raised");
-    }
+        None
+    });
+    let limits = ConnectionLimits::fitting(args.readers_max, files);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
@@ -116,7 +120,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(run(args, source)) {
+    match runtime.block_on(run(args, limits, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{}", with_causes(&*e));
@@ -146,21 +150,23 @@ fn set<T>(option: &mut T, given: Option<T>) {
     }
 }
 
-async fn run(args: Args, source: Source) -> Result<(), Box<dyn std::error::Error>> {
+async fn run(
+    args: Args,
+    limits: ConnectionLimits,
+    service: Service,
+) -> Result<(), Box<dyn std::error::Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hangup = signal(SignalKind::hangup())?;
+    let (reloads, _reloading) = service.reload_at_hangup(&Env::real())?;
+    let ports = PortOptions {
+        connection_rate_max: args.connection_rate_max,
+        reloads,
+    };
     let stop = async move {
-        loop {
-            tokio::select! {
-                biased; // either of the first two ends it
-                _ = terminate.recv() => break,
-                _ = interrupt.recv() => break,
-                Some(()) = hangup.recv() => {
-                    let said = source.at_hangup().unwrap_or_else(|| "a journal node has no file to read again".to_owned());
-                    tracing::info!("SIGHUP is ignored: {said}");
-                }
-            }
+        tokio::select! {
+            biased; // either ends it
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
         }
         tracing::info!("stopping");
     };
@@ -190,6 +196,7 @@ async fn run(args: Args, source: Source) -> Result<(), Box<dyn std::error::Error
         metrics: args.metrics.map(|address| Place {
             address,
             token_file: args.metrics_token_file,
+            ports: ports.clone(),
         }),
         dir: args.dir,
         storage,
@@ -208,6 +215,8 @@ async fn run(args: Args, source: Source) -> Result<(), Box<dyn std::error::Error
         },
         archive: args.archive,
         tls: args.tls,
+        ports,
+        limits,
     };
     Ok(redoubt_journal::server::run(Env::real(), config, stop).await?)
 }

@@ -377,6 +377,8 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             retention: Retention::default(),
             archive: None,
             tls: Default::default(),
+            ports: Default::default(),
+            limits: Default::default(),
         };
         let node = Node::open(env.clone(), config()).await.unwrap();
         let seed = ClusterMembershipSeed {

@@ -5,6 +5,7 @@
 
 mod page;
 mod serve;
+mod token;
 
 pub use page::{Page, Value};
 pub use serve::{Answer, Place, serve, serve_with};

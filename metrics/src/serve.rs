@@ -3,56 +3,38 @@
 //! Promises that nobody who asks, or does not, costs more than a few connections for a few seconds.
 
 use crate::Page;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use crate::token::Token;
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::prometheus_text;
-use redoubt_env::files::read_password;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Task};
+use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::limits::{ACCEPT_PAUSE, METRICS_CONNECTIONS_MAX, METRICS_DEADLINE};
 use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Maximum open connections. Each monitor and load balancer needs one.
+const OPEN_MAX: usize = 128;
+/// Maximum size of a request's headers. It leaves room for a browser's cookies. A body is never read.
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// Where metrics are told, and to whom.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Place {
     /// `host:port`.
     pub address: String,
     /// A file whose only line is the token that whoever asks for `/metrics` has to show. It is read each time.
     pub token_file: Option<PathBuf>,
-}
-
-impl Place {
-    /// Whether `request` may be answered.
-    fn admits(&self, env: &Env, request: &Request<Incoming>) -> bool {
-        let Some(file) = &self.token_file else { return true };
-        let shown = request
-            .headers()
-            .get(AUTHORIZATION)
-            .and_then(|value| value.to_str().ok());
-        let shown = shown
-            .and_then(|value| value.strip_prefix("Bearer "))
-            .unwrap_or_default();
-        match read_password(env.files().as_ref(), file) {
-            // In a time that does not tell how much of it was right.
-            Ok(token) => {
-                token.len() == shown.len()
-                    && token.bytes().zip(shown.bytes()).fold(0, |d, (a, b)| d | (a ^ b)) == 0
-            }
-            Err(error) => {
-                tracing::warn!(file = %file.display(), %error, "nobody is told metrics: the token can't be read");
-                false
-            }
-        }
-    }
+    /// What this port shares with the others of its service.
+    pub ports: PortOptions,
 }
 
 /// What a program answers to a `GET` of its own.
@@ -87,23 +69,39 @@ where
     M: Fn(String, String) -> A + Send + Sync + 'static,
     A: Future<Output = Option<Answer>> + Send + 'static,
 {
-    let mut listener = env.net().listen(&place.address).await?;
+    let token = place.token_file.map(|file| Arc::new(Token::new(env, file)));
+    if let Some(token) = token.clone() {
+        place
+            .ports
+            .reloads
+            .add("the metrics port's credentials", move || token.read_again());
+    }
+    let listener = env.net().listen(&place.address).await?;
+    let limits = place.ports.limits(OPEN_MAX, OPEN_MAX / 2);
+    let mut listener = Limited::wrap(env, listener, "metrics", Protocol::Http, limits);
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr());
+    // Only a few pages are made at a time. Health checks don't wait for them.
+    let turns = Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX));
+    let page = move || {
+        let (turns, page) = (Arc::clone(&turns), page());
+        async move {
+            let _turn = turns.acquire().await;
+            page.await
+        }
+    };
     let (page, more) = (Arc::new(page), Arc::new(more));
     let inner = env.clone();
     Ok(env.spawn(async move {
-        let mut asked: FuturesUnordered<Task<()>> = FuturesUnordered::new();
+        let mut asked: Vec<Task<()>> = Vec::new();
         loop {
-            while asked.len() >= METRICS_CONNECTIONS_MAX {
-                asked.next().await;
-            }
             let accepted = listener.accept().await;
+            asked.retain(|task| !task.is_finished());
             match accepted {
                 Ok((conn, _peer)) => {
-                    let (env, place, page, more) = (inner.clone(), place.clone(), page.clone(), more.clone());
+                    let (env, token, page, more) = (inner.clone(), token.clone(), page.clone(), more.clone());
                     asked.push(inner.spawn(async move {
                         if env
-                            .timeout(METRICS_DEADLINE, answer(&env, &place, conn, &*page, &*more))
+                            .timeout(METRICS_DEADLINE, answer(token.as_deref(), conn, &*page, &*more))
                             .await
                             .is_err()
                         {
@@ -122,18 +120,16 @@ where
 
 /// One request, and the end of its connection.
 async fn answer<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
-    env: &Env,
-    place: &Place,
+    token: Option<&Token>,
     conn: Box<dyn Conn>,
     page: &impl Fn() -> P,
     more: &impl Fn(String, String) -> A,
 ) {
     let service =
-        service_fn(
-            |request| async move { Ok::<_, Infallible>(respond(env, place, &request, page, more).await) },
-        );
+        service_fn(|request| async move { Ok::<_, Infallible>(respond(token, &request, page, more).await) });
     let served = http1::Builder::new()
         .keep_alive(false)
+        .max_buf_size(REQUEST_BYTES_MAX)
         // The deadline of the connection is also this one.
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(conn), service)
@@ -144,8 +140,7 @@ async fn answer<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
 }
 
 async fn respond<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
-    env: &Env,
-    place: &Place,
+    token: Option<&Token>,
     request: &Request<Incoming>,
     page: &impl Fn() -> P,
     more: &impl Fn(String, String) -> A,
@@ -166,7 +161,9 @@ async fn respond<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
         return response;
     }
     let (status, header, body) = match (request.uri().path(), request.method()) {
-        ("/metrics", &Method::GET | &Method::HEAD) if !place.admits(env, request) => {
+        ("/metrics", &Method::GET | &Method::HEAD)
+            if token.is_some_and(|token| !token.admits(request.headers())) =>
+        {
             let how = HeaderValue::from_static("Bearer");
             (StatusCode::UNAUTHORIZED, (WWW_AUTHENTICATE, how), String::new())
         }
@@ -210,7 +207,7 @@ mod tests {
         let address = redoubt_env::ports::free_address();
         let place = Place {
             address: address.clone(),
-            token_file: None,
+            ..Place::default()
         };
         let started = env.now();
         let inner = env.clone();
@@ -249,6 +246,7 @@ mod tests {
         let place = Place {
             address: redoubt_env::ports::free_address(),
             token_file: Some(file.path().to_owned()),
+            ..Place::default()
         };
         let more = |path: String, _: String| {
             let json = "{}".to_owned();

@@ -8,6 +8,7 @@ use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
 use redoubt_security::ClusterTls;
+use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
 use redoubt_types::limits::{
     LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, OTHER_OPEN_FILES, RELEASE_DEADLINE, UNCOMMITTED_BYTES_MAX,
 };
@@ -28,11 +29,11 @@ const STALE_READERS_MAX: usize = 4096;
 #[command(name = "redoubt-proxy", version)]
 pub struct Config {
     /// Address for clients. `none` allows only TLS.
-    #[arg(long, default_value = "127.0.0.1:7000", value_parser = refuse_url, env = "REDOUBT_LISTEN")]
+    #[arg(long, value_name = "HOST:PORT|none", default_value = "127.0.0.1:7000", value_parser = refuse_url, env = "REDOUBT_LISTEN")]
     pub listen: String,
 
     /// Address for clients that use TLS.
-    #[arg(long, requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url, env = "REDOUBT_TLS_LISTEN")]
+    #[arg(long, value_name = "HOST:PORT", requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url, env = "REDOUBT_TLS_LISTEN")]
     pub tls_listen: Option<String>,
 
     /// PEM file with the certificate chain for --tls-listen.
@@ -52,9 +53,10 @@ pub struct Config {
     #[arg(long, env = "REDOUBT_PROXY_PROTOCOL")]
     pub proxy_protocol: bool,
 
-    /// This cell's redis-server. Start it with `replicaof` set to the cell's replay, so that it serves nothing before it has caught
+    /// This cell's redis-server, host:port or unix:PATH.
+    /// Start it with `replicaof` set to the cell's replay, so that it serves nothing before it has caught
     /// up with the journal.
-    #[arg(long, default_value = "127.0.0.1:7201", value_parser = refuse_url, env = "REDOUBT_UPSTREAM")]
+    #[arg(long, value_name = "HOST:PORT|unix:PATH", default_value = "127.0.0.1:7201", value_parser = parse_upstream, env = "REDOUBT_UPSTREAM")]
     pub upstream: String,
 
     /// Use TLS on every connection to the server.
@@ -96,7 +98,7 @@ pub struct Config {
     pub endpoints: Vec<String>,
 
     /// Address of this cell's replay, as the server reaches it. The proxy names it in REPLICAOF when it demotes the server.
-    #[arg(long, default_value = "127.0.0.1:7301", value_parser = refuse_url, env = "REDOUBT_REPLAY")]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7301", value_parser = refuse_url, env = "REDOUBT_REPLAY")]
     pub replay: String,
 
     /// The address that other cells and Sentinel clients use for this cell. It must not be a load balancer. The default is --listen,
@@ -186,6 +188,10 @@ pub struct Config {
     #[arg(long, default_value_t = 9_900)]
     pub clients_max: usize,
 
+    /// Maximum new connections per second from one host, on each port.
+    #[arg(long, value_name = "N", default_value_t = CLIENT_CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
+    pub connection_rate_max: u32,
+
     /// Let clients share a connection to the server while their commands allow it. This lowers the server's load. docs/semantics.md
     /// lists the visible effects.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
@@ -212,6 +218,15 @@ pub enum Reads {
     Quorum,
     /// The lease, by this machine's clock: costs nothing. The clock must go on while the machine is paused.
     Lease,
+}
+
+/// The address appears in the log and in `redoubt status`, so it must not carry a password.
+fn parse_upstream(text: &str) -> Result<String, String> {
+    let address = refuse_url(text)?;
+    if address.contains('@') && !address.starts_with(UNIX) {
+        return Err("an address takes no login; use --upstream-user and --upstream-password-file".to_owned());
+    }
+    Ok(address)
 }
 
 fn parse_journal(s: &str) -> Result<JournalName, ParseIdError> {

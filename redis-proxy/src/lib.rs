@@ -50,12 +50,14 @@ use redoubt_env::net::BoxFuture;
 use redoubt_env::net::tls::{TlsNet, TlsServer};
 use redoubt_env::{Env, ServiceState, Task, planted};
 use redoubt_metrics::Place;
+use redoubt_security::Reloads;
+use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use session::Session;
 use std::io;
 use std::sync::Arc;
 use takeover::Cell;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 /// Why the proxy can't run at all.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +77,7 @@ pub enum Error {
 
 /// Runs a proxy until `stop` is ready, and then ends it in order: nobody new is let in, clients get the answers to what they
 /// have sent and are closed, what was captured is committed, and the lease is given back. Dropping the future is a crash.
-/// At each of `hangups` the certificates are read again.
+/// It registers its credentials in `reloads`.
 ///
 /// The future is boxed: else the program that polls it would compile all of the proxy again.
 ///
@@ -85,16 +87,16 @@ pub fn run(
     config: Config,
     env: Env,
     stop: BoxFuture<'static, ()>,
-    hangups: mpsc::Receiver<()>,
+    reloads: Reloads,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(run_until(config, env, stop, hangups))
+    Box::pin(run_until(config, env, stop, reloads))
 }
 
 async fn run_until(
     mut config: Config,
     env: Env,
     stop: BoxFuture<'static, ()>,
-    hangups: mpsc::Receiver<()>,
+    reloads: Reloads,
 ) -> Result<(), Error> {
     let (tls, upstream_net) = (
         config.tls(&env).map_err(Error::Config)?,
@@ -111,7 +113,19 @@ async fn run_until(
     let listener = client::front::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
         .await
         .map_err(|(address, source)| Error::Listen { address, source })?;
-    let _reading = env.spawn(read_again(hangups, tls, upstream_net));
+    register_certificates(&reloads, tls, upstream_net, peer_port.clone());
+    let ports = PortOptions {
+        connection_rate_max: config.connection_rate_max,
+        reloads,
+    };
+    // Only the rate is limited here: `Places` counts the clients.
+    let listener = Limited::wrap(
+        &env,
+        listener,
+        "client",
+        Protocol::Resp,
+        ports.limits(usize::MAX, 0),
+    );
     let address = listener.local_addr();
     tracing::info!(
         upstream = upstream.address(),
@@ -151,6 +165,7 @@ async fn run_until(
     let metrics = config.metrics.clone().map(|address| Place {
         address,
         token_file: config.metrics_token_file.clone(),
+        ports: ports.clone(),
     });
     let (sentinel, sentinel_at) = (config.sentinel.clone(), config.sentinel_at());
     let sentinel_master = config.sentinel_master.clone();
@@ -177,6 +192,7 @@ async fn run_until(
                 env: env.clone(),
                 client: journal.clone(),
                 listener,
+                ports: ports.clone(),
                 name: sentinel_master,
                 own: sentinel_at,
                 whereabouts: cells.whereabouts.clone(),
@@ -199,7 +215,7 @@ async fn run_until(
                 upstream: server,
                 replay,
                 listener,
-                connections_max: stale_readers.unwrap_or_default(),
+                limits: ports.limits(stale_readers.unwrap_or_default(), 0),
                 age_max,
                 serving: watched.clone(),
                 server: cells.server.clone(),
@@ -270,16 +286,22 @@ async fn tell_metrics(env: &Env, place: &Place, told: Told, health: Health) -> R
     })
 }
 
-/// Reads certificates again whenever that is asked for.
-async fn read_again(mut hangups: mpsc::Receiver<()>, tls: Option<TlsServer>, upstream: Option<TlsNet>) {
-    while hangups.recv().await.is_some() {
-        let read = tls.as_ref().map(TlsServer::read_again);
-        let upstream_read = upstream.as_ref().map(TlsNet::read_again);
-        for read in [read, upstream_read].into_iter().flatten() {
-            match read {
-                Ok(()) => tracing::info!("certificates were read again"),
-                Err(error) => tracing::error!(%error, "what was read before is used on"),
-            }
-        }
+/// Has SIGHUP read the certificates again.
+fn register_certificates(
+    reloads: &Reloads,
+    tls: Option<TlsServer>,
+    upstream: Option<TlsNet>,
+    peers: Option<PeerPort>,
+) {
+    if let Some(PeerPort { server, net, .. }) = peers {
+        reloads.add("the peer port's certificates", move || {
+            server.read_again().and_then(|()| net.read_again())
+        });
+    }
+    if let Some(tls) = tls {
+        reloads.add("the TLS port's certificates", move || tls.read_again());
+    }
+    if let Some(net) = upstream {
+        reloads.add("the upstream certificates", move || net.read_again());
     }
 }

@@ -1,25 +1,17 @@
 //! `redoubt-proxy`: arguments, logs and signals around [`redoubt_proxy::run`].
 
-use redoubt_config::Source;
+use redoubt_config::Service;
 use redoubt_env::{Env, raise_open_files};
 use redoubt_proxy::config::Config;
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
-use tracing_subscriber::EnvFilter;
 
 fn main() -> ExitCode {
     let (mut config, source) = match Config::of_process() {
         Ok(given) => given,
         Err(exit) => return exit,
     };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .init();
+    let service = Service::start(source);
     match raise_open_files() {
         Ok(files) => fit(&mut config, files),
         Err(error) => tracing::warn!(%error, "the limit of open files can't be raised"),
@@ -32,19 +24,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let env = match config.cluster_tls.towards_nodes(&Env::real()) {
-        Ok(env) => env,
-        Err(error) => {
-            tracing::error!("TLS towards the journal can't be used: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let run = async {
-        let (tell, hangups) = mpsc::channel(1);
-        let _telling = env.spawn(hang_ups(tell, source));
-        redoubt_proxy::run(config, env.clone(), Box::pin(asked_to_stop()), hangups).await
-    };
-    match runtime.block_on(run) {
+    match runtime.block_on(run(config, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -53,19 +33,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Tells of each SIGHUP.
-async fn hang_ups(tell: mpsc::Sender<()>, source: Source) {
-    let Ok(mut hangups) = signal(SignalKind::hangup()) else {
-        tracing::warn!("SIGHUP can't be waited for");
-        return;
-    };
-    while hangups.recv().await.is_some() {
-        if let Some(said) = source.at_hangup() {
-            tracing::info!("{said}");
-        }
-        // One that waits stands for those after it.
-        let _ = tell.try_send(());
-    }
+async fn run(config: Config, service: Service) -> Result<(), Box<dyn std::error::Error>> {
+    let env = Env::real();
+    let (reloads, _reloading) = service.reload_at_hangup(&env)?;
+    let env = config.cluster_tls.reloadable_towards_nodes(&env, &reloads);
+    let env = env.map_err(|error| format!("TLS towards the journal can't be used: {error}"))?;
+    Ok(redoubt_proxy::run(config, env, Box::pin(asked_to_stop()), reloads).await?)
 }
 
 /// Allows no more clients than there are files for.

@@ -2,6 +2,7 @@
 
 use redoubt_env::net::tls::{ClientFiles, ServerFiles};
 use redoubt_resp::psync::Auth;
+use redoubt_security::limits::PortOptions;
 use redoubt_types::{ClusterId, JournalName};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -24,6 +25,8 @@ pub struct Config {
     pub name: String,
     /// Where monitoring may read its metrics, `ip:port`.
     pub metrics: Option<redoubt_metrics::Place>,
+    /// What its ports share.
+    pub ports: PortOptions,
     /// How it makes new bases when it is its turn; `None`: it never does.
     pub fold: Option<FoldConfig>,
 }
@@ -52,7 +55,7 @@ pub struct FoldConfig {
     pub tls: Option<ClientFiles>,
 }
 
-/// Connections at a time at most; further ones are closed at once. One whose replica does not read holds a tail's
+/// Connections to one port at most; further ones are refused. One whose replica does not read holds a tail's
 /// window and prefetch (3 MB) and an entry or two, so this bounds memory at about 1 GB, and at next to nothing where
 /// replicas read. Stock servers try again every second.
 pub(crate) const CONNECTIONS_MAX: usize = 256;

@@ -7,6 +7,7 @@ use crate::server::{Server, ServerError};
 use redoubt_client::Client;
 use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::{ReplicationInfo, Role};
+use redoubt_security::limits::PortOptions;
 use redoubt_types::{Base, Offset, ReplId};
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ impl Feed {
         base: Option<Base>,
         goal: Offset,
     ) -> Result<Self, Error> {
-        let listener = listen_on(env, &format!("{}:0", bracketed(host))).await?;
+        let listener = listen_on(env, &format!("{}:0", bracketed(host)), &PortOptions::default()).await?;
         let address = listener.local_addr();
         let port = address.rsplit(':').next().unwrap_or_default().to_owned();
         let shared = Arc::new(Shared::for_rebuild(env.clone(), client, Span { base, end: goal }));

@@ -3,6 +3,7 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use redoubt_env::Env;
+use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::Config;
 use redoubt_replay::sink::{Endpoint, Filter, SinkConfig, follow, let_go};
@@ -25,6 +26,9 @@ pub(crate) struct Into {
         conflicts_with = "listen"
     )]
     into: Option<Endpoint>,
+    /// File with one line: the server's password. It replaces a password in the URL.
+    #[arg(long, value_name = "FILE", requires = "into")]
+    into_password_file: Option<PathBuf>,
     /// PEM file with the CA that signed the server's certificate, for rediss://.
     #[arg(long, value_name = "FILE", requires = "into")]
     into_ca: Option<PathBuf>,
@@ -81,6 +85,12 @@ fn command_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Whether a word of the command line is a target's URL with a password.
+fn has_password(word: &str) -> bool {
+    let target = word.trim_start_matches("--into=").parse::<Endpoint>();
+    target.is_ok_and(|target| target.has_password())
+}
+
 impl Into {
     /// The target, in client mode.
     pub(crate) fn target(&self) -> Option<Endpoint> {
@@ -90,14 +100,23 @@ impl Into {
     /// Does what is asked for with `target`; of `config`, the journal is meant.
     pub(crate) async fn run(
         self,
-        target: Endpoint,
+        mut target: Endpoint,
         config: Config,
         env: Env,
     ) -> Result<(), Box<dyn std::error::Error>> {
+        if let Some(file) = &self.into_password_file {
+            let password = read_password(env.files().as_ref(), file);
+            target = target.with_password(
+                password.map_err(|e| format!("--into-password-file {}: {e}", file.display()))?,
+            );
+        }
+        if std::env::args_os().any(|word| has_password(&word.to_string_lossy())) {
+            tracing::warn!("`ps` shows the password in --into to every user: use --into-password-file");
+        }
         let own = self.into_cert.zip(self.into_key);
         let identity = own.map(|(cert, key)| Identity { cert, key });
         let tls = self.into_ca.map(|ca| ClientFiles { ca, identity });
-        let net = target.net(&env, tls)?;
+        let net = target.reloadable_net(&env, tls, &config.ports.reloads)?;
         if self.let_go {
             let done = let_go(&env, net, &target, &self.position_key).await?;
             tracing::info!(

@@ -10,26 +10,24 @@ use clap::Parser;
 use folding::Folding;
 use into::Into;
 use redoubt_client::{parse_listed_address, refuse_url};
-use redoubt_config::{Program, Source};
-use redoubt_env::{Env, ServiceState};
+use redoubt_config::{Program, Service};
+use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_metrics::Place;
 use redoubt_replay::{Config, run};
-use redoubt_security::ClusterTls;
+use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
+use redoubt_security::{ClusterTls, Reloads};
 use redoubt_types::{ClusterId, JournalName};
 use secure::Secure;
-use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-use std::pin::pin;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// Replays the journal into stock redis-servers, as their master, or (--into) as an ordinary client.
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-replay", version)]
 struct Flags {
     /// Address for replicas, which they name in `replicaof`. `none` allows only TLS.
-    #[arg(long, default_value = "127.0.0.1:7301", value_parser = refuse_url)]
+    #[arg(long, value_name = "HOST:PORT|none", default_value = "127.0.0.1:7301", value_parser = refuse_url)]
     listen: String,
     /// The journal's nodes, host:port each, separated by commas.
     #[arg(
@@ -56,6 +54,9 @@ struct Flags {
     /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
     #[arg(long, value_name = "FILE", requires = "metrics")]
     metrics_token_file: Option<PathBuf>,
+    /// Maximum new connections per second from one host, on each port.
+    #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
+    connection_rate_max: u32,
     #[command(flatten)]
     secure: Secure,
     #[command(flatten)]
@@ -73,12 +74,11 @@ fn main() -> ExitCode {
         Ok(given) => given,
         Err(exit) => return exit,
     };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal())
-        .init();
+    let service = Service::start(source);
+    // Two sockets for each replica, and those of peers that are not admitted yet.
+    if let Err(error) = raise_open_files() {
+        tracing::warn!(%error, "the limit of open files can't be raised");
+    }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(until_signal(flags, source)) {
+    match runtime.block_on(until_signal(flags, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{e}");
@@ -96,33 +96,28 @@ fn main() -> ExitCode {
 }
 
 /// Runs until SIGTERM or SIGINT; links end by being dropped, and their replicas go on where they were.
-async fn until_signal(flags: Flags, source: Source) -> Result<(), Box<dyn std::error::Error>> {
+async fn until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hangup = signal(SignalKind::hangup())?;
     let env = Env::real();
-    let mut work = pin!(work(flags, env.clone()));
-    loop {
-        tokio::select! {
-            biased;
-            _ = term.recv() => tracing::info!("stopping at SIGTERM"),
-            _ = interrupt.recv() => tracing::info!("stopping at SIGINT"),
-            Some(()) = hangup.recv() => {
-                let said = source.at_hangup();
-                let said = said.unwrap_or_else(|| "replay reads its files at its start only".to_owned());
-                tracing::info!("SIGHUP is ignored: {said}");
-                continue;
-            }
-            ended = &mut work => return ended,
-        }
-        env.tell_service_manager(ServiceState::Stopping);
-        return Ok(());
+    let (reloads, _reloading) = service.reload_at_hangup(&env)?;
+    tokio::select! {
+        biased;
+        _ = term.recv() => tracing::info!("stopping at SIGTERM"),
+        _ = interrupt.recv() => tracing::info!("stopping at SIGINT"),
+        ended = work(flags, env.clone(), reloads) => return ended,
     }
+    env.tell_service_manager(ServiceState::Stopping);
+    Ok(())
 }
 
 /// What the flags ask for.
-async fn work(flags: Flags, env: Env) -> Result<(), Box<dyn std::error::Error>> {
-    let env = flags.tls.towards_nodes(&env)?;
+async fn work(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dyn std::error::Error>> {
+    let env = flags.tls.reloadable_towards_nodes(&env, &reloads)?;
+    let ports = PortOptions {
+        connection_rate_max: flags.connection_rate_max,
+        reloads,
+    };
     let target = flags.into.target();
     let own_name = target
         .as_ref()
@@ -138,7 +133,9 @@ async fn work(flags: Flags, env: Env) -> Result<(), Box<dyn std::error::Error>> 
         metrics: flags.metrics.map(|address| Place {
             address,
             token_file: flags.metrics_token_file,
+            ports: ports.clone(),
         }),
+        ports,
         fold: flags.folding.config(&env, towards_replicas)?,
     };
     let env = flags.archiving.source(&mut config, env).await?;

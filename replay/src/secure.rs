@@ -10,7 +10,7 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Replicas over TLS (tls-replication yes)")]
 pub(crate) struct Secure {
     /// Address for replicas that use TLS, which they name in `replicaof`.
-    #[arg(long, value_name = "IP:PORT", requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url)]
+    #[arg(long, value_name = "HOST:PORT", requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url)]
     tls_listen: Option<String>,
     /// PEM file with the certificate chain for --tls-listen.
     #[arg(long, value_name = "FILE", requires = "tls_listen")]

@@ -1,6 +1,6 @@
 //! How a program is told of its certificate.
 
-use crate::{Caller, Role};
+use crate::{Caller, Reloads, Role};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use std::ffi::OsString;
@@ -89,9 +89,19 @@ impl ClusterTls {
     /// # Errors
     /// What is wrong with which file.
     pub fn towards_nodes(&self, env: &Env) -> io::Result<Env> {
+        self.reloadable_towards_nodes(env, &Reloads::default())
+    }
+
+    /// As [`ClusterTls::towards_nodes`], and registers the certificates in `reloads`.
+    ///
+    /// # Errors
+    /// What is wrong with which file.
+    pub fn reloadable_towards_nodes(&self, env: &Env, reloads: &Reloads) -> io::Result<Env> {
         let Some(net) = self.net(env)? else {
             return Ok(env.clone());
         };
+        let reloaded = net.clone();
+        reloads.add("the cluster certificates", move || reloaded.read_again());
         // A cell's certificate is for its host as well; whoever has it is no node yet.
         let net = net.demanding(Arc::new(|shown| match Caller::of(shown)? {
             node if node.may(Role::Node) => Ok(()),

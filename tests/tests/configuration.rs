@@ -1,5 +1,7 @@
 //! One file for all programs of a host, as an operator has it: it is checked, says what holds, and is described whole in docs/configuration.md.
 
+mod keys;
+
 use redoubt_tests::{Program, binary, eventually, free_address, redoubt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +19,7 @@ const PROGRAMS: [(&str, &str); 4] = [
 ];
 
 /// Runs a program to its end; returns its exit code, and all that it said.
-async fn run(program: &str, args: &[&str], variables: &[(&str, &str)]) -> (i32, String) {
+pub(crate) async fn run(program: &str, args: &[&str], variables: &[(&str, &str)]) -> (i32, String) {
     let mut command = Command::new(binary(program));
     command.args(args).envs(variables.iter().copied());
     let ended = tokio::time::timeout(Duration::from_secs(20), command.kill_on_drop(true).output()).await;

@@ -98,6 +98,19 @@ async fn metrics_follow_writes_folds_and_kills() {
     .await;
     assert_eq!(folded.value("redoubt_replay_folds_failed_total"), 0.0);
     assert_eq!(folded.value("redoubt_replay_last_fold_base_keys"), 100.0);
+    for older in [
+        "folds_done_total",
+        "folds_failed_total",
+        "last_fold_duration_seconds",
+        "last_fold_base_bytes",
+        "last_fold_base_keys",
+    ] {
+        let older = format!("redoubt_replay_{older}");
+        assert_eq!(
+            folded.value(&older.replace("fold", "compaction")),
+            folded.value(&older)
+        );
+    }
     let bytes = folded.value("redoubt_replay_last_fold_base_bytes");
     for n in 1..=3 {
         let node = format!("journal-{n}");

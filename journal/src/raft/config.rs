@@ -3,10 +3,12 @@
 use super::checkpoint::CheckpointEvery;
 use crate::base::{FoldAfter, Retention};
 use crate::segment::{MapMetadata, Metadata, OpenError, Options, SledMetadata};
+use crate::server::ConnectionLimits;
 use openraft::{Config, SnapshotPolicy};
 use redoubt_archive::Archive;
 use redoubt_env::files::is_no_room;
 use redoubt_security::ClusterTls;
+use redoubt_security::limits::PortOptions;
 use redoubt_types::limits::{
     ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, GRPC_MESSAGE_BYTES_MAX, HEARTBEAT_INTERVAL,
     RAFT_BATCH_BYTES_MAX,
@@ -49,6 +51,10 @@ pub struct NodeConfig {
     pub archive: Option<Archive>,
     /// What it shows to others, and whom it takes.
     pub tls: ClusterTls,
+    /// What its ports share.
+    pub ports: PortOptions,
+    /// How many connections it admits.
+    pub limits: ConnectionLimits,
 }
 
 /// Where a node keeps what can be rebuilt from its segments.

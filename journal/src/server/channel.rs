@@ -1,6 +1,8 @@
 //! Connections over the network seam, as tonic wants them.
 
-use super::gate::Known;
+use super::gate::Accepted;
+use super::quota::Peer;
+use futures_util::FutureExt;
 use hyper_util::rt::TokioIo;
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Conn};
@@ -10,6 +12,7 @@ use redoubt_types::limits::{
 };
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
@@ -46,10 +49,10 @@ const GREETING_BYTES: usize = 24 + 9;
 
 /// An accepted connection, which breaks when the life that it was accepted in is over: the server's tasks outlive the server,
 /// and would go on to answer for a node that has ended. It also breaks when its other side does not begin: HTTP/2 asks only
-/// those who have greeted whether they are there.
+/// those who have greeted whether they are there. And it breaks when it is evicted from the lobby.
 pub(super) struct Incoming {
     conn: Box<dyn Conn>,
-    known: Known,
+    peer: Arc<Peer>,
     over: BoxFuture<'static, ()>,
     greeting: Option<Greeting>,
 }
@@ -62,17 +65,19 @@ struct Greeting {
 
 impl Incoming {
     /// `life` is over when its sender is dropped.
-    pub(super) fn new(
-        env: &Env,
-        (conn, known): (Box<dyn Conn>, Known),
-        mut life: watch::Receiver<()>,
-    ) -> Self {
-        let over = Box::pin(async move { while life.changed().await.is_ok() {} });
+    pub(super) fn new(env: &Env, accepted: Accepted, mut life: watch::Receiver<()>) -> Self {
+        let Accepted {
+            conn,
+            peer,
+            mut eviction,
+        } = accepted;
+        let ends = async move { while life.changed().await.is_ok() {} };
+        let over = Box::pin(async move { eviction.race(ends).map(drop).await });
         let env = env.clone();
         let late = Box::pin(async move { env.sleep(HANDSHAKE_DEADLINE).await });
         Incoming {
             conn,
-            known,
+            peer,
             over,
             greeting: Some(Greeting { bytes: 0, late }),
         }
@@ -80,9 +85,9 @@ impl Incoming {
 }
 
 impl Connected for Incoming {
-    type ConnectInfo = Known;
-    fn connect_info(&self) -> Known {
-        self.known.clone()
+    type ConnectInfo = Arc<Peer>;
+    fn connect_info(&self) -> Arc<Peer> {
+        self.peer.clone()
     }
 }
 
@@ -93,6 +98,8 @@ impl AsyncRead for Incoming {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.over.as_mut().poll(cx).is_ready() {
+            // A finished future must not be polled again.
+            self.over = Box::pin(std::future::ready(()));
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let before = buf.filled().len();

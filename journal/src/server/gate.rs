@@ -2,83 +2,72 @@
 //!
 //! Promises that without TLS everything goes on as ever, and that with it no request gets past here whose role does not cover it.
 
+use super::quota::{Peer, Quotas};
 use crate::raft::NodeConfig;
 use futures_util::future::{Either, Ready, ready};
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
-use redoubt_env::net::{BoxFuture, Conn, Listener, Prepared, host_of, is_loopback};
-use redoubt_security::{Caller, needed};
-use redoubt_types::BootTime;
+use redoubt_env::net::{Conn, Listener, Prepare, Prepared, host_of, is_loopback};
+use redoubt_security::limits::{Eviction, Lobby};
+use redoubt_security::{Caller, PacedLog, needed};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
-/// How often the same is said of whoever tries again and again.
-const SAY_EVERY: Duration = Duration::from_secs(10);
-
-/// What is said once in a while.
-#[derive(Clone)]
-struct Paced {
-    env: Env,
-    last: Arc<Mutex<Option<(String, BootTime)>>>,
+/// A connection that has passed the TLS handshake, if there is one.
+pub(super) struct Accepted {
+    pub(super) conn: Box<dyn Conn>,
+    pub(super) peer: Arc<Peer>,
+    pub(super) eviction: Eviction,
 }
-
-impl Paced {
-    fn new(env: &Env) -> Self {
-        Paced {
-            env: env.clone(),
-            last: Arc::default(),
-        }
-    }
-
-    fn warn(&self, text: String) {
-        let now = self.env.now();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if !matches!(&*last, Some((said, at)) if *said == text && now.since(*at) < SAY_EVERY) {
-            tracing::warn!("{text}");
-            *last = Some((text, now));
-        }
-    }
-}
-
-/// Whoever a connection is from; `None` without TLS.
-pub(super) type Known = Option<Arc<Caller>>;
 
 /// What accepts connections, with who they are from.
-pub(super) struct Door(Prepared<(Box<dyn Conn>, Known)>);
+pub(super) struct Door(Prepared<Accepted>);
 
 impl Door {
     /// Of `listener`; whoever connects has to show `tls` a certificate, if that is given.
-    pub(super) fn new(env: &Env, listener: Box<dyn Listener>, tls: Option<TlsServer>) -> Self {
-        let paced = Paced::new(env);
-        let prepare = move |conn: Box<dyn Conn>,
-                            peer: String|
-              -> BoxFuture<'static, io::Result<(Box<dyn Conn>, Known)>> {
-            let Some(tls) = tls.clone() else {
-                return Box::pin(ready(Ok((conn, None))));
-            };
-            let paced = paced.clone();
+    pub(super) fn new(
+        env: &Env,
+        config: &NodeConfig,
+        listener: Box<dyn Listener>,
+        tls: Option<TlsServer>,
+    ) -> Self {
+        let paced = PacedLog::new(env);
+        let lobby = Lobby::new(env, config.limits.lobby());
+        let quotas = Arc::new(Quotas::new(env, &config.ports, config.limits));
+        let prepare: Prepare<Accepted> = Box::new(move |conn, address| {
+            let (ticket, mut eviction) = lobby.enter(&address);
+            let (tls, paced, quotas) = (tls.clone(), paced.clone(), Arc::clone(&quotas));
             Box::pin(async move {
-                let (conn, shown) = tls.accept_known(conn).await.inspect_err(|error| {
-                    let host = peer.rsplit_once(':').map_or(&*peer, |(host, _)| host);
+                let (conn, caller) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
+                    let host = host_of(&address);
                     paced.warn(format!("a connection from {host} was refused: {error}"));
                 })?;
-                let caller = shown.as_deref().map(Caller::of).transpose()?;
-                Ok((conn, Some(Arc::new(caller.unwrap_or_default()))))
+                let peer = Arc::new(Peer::new(address, caller, quotas, ticket));
+                Ok(Accepted { conn, peer, eviction })
             })
-        };
-        Door(Prepared::new(env.clone(), listener, Box::new(prepare)))
+        });
+        Door(Prepared::new(env.clone(), listener, prepare))
     }
 
     /// The next connection. Cancel-safe.
-    pub(super) async fn accept(&mut self) -> io::Result<(Box<dyn Conn>, Known)> {
+    pub(super) async fn accept(&mut self) -> io::Result<Accepted> {
         self.0.next().await
     }
+}
+
+async fn identify(
+    tls: Option<TlsServer>,
+    conn: Box<dyn Conn>,
+) -> io::Result<(Box<dyn Conn>, Option<Caller>)> {
+    let Some(tls) = tls else { return Ok((conn, None)) };
+    let (conn, shown) = tls.accept_known(conn).await?;
+    let caller = shown.as_deref().map(Caller::of).transpose()?;
+    Ok((conn, Some(caller.unwrap_or_default())))
 }
 
 /// Whether whoever reaches a node may do everything, and others than this machine's own programs may reach it.
@@ -92,11 +81,11 @@ fn is_exposed(address: &str) -> bool {
 
 /// Lets requests through that their sender may make.
 #[derive(Clone)]
-pub(super) struct Gate(Paced);
+pub(super) struct Gate(PacedLog);
 
 impl Gate {
     pub(super) fn new(env: &Env) -> Self {
-        Gate(Paced::new(env))
+        Gate(PacedLog::new(env))
     }
 }
 
@@ -114,23 +103,26 @@ impl<S> Layer<S> for Gate {
 #[derive(Clone)]
 pub(super) struct Gated<S> {
     inner: S,
-    paced: Paced,
+    paced: PacedLog,
 }
 
-fn refusal<B>(request: &Request<B>, paced: &Paced) -> Option<Status> {
-    let Some(known) = request.extensions().get::<Known>() else {
+fn refusal<B>(request: &Request<B>, paced: &PacedLog) -> Option<Status> {
+    let Some(peer) = request.extensions().get::<Arc<Peer>>() else {
         return Some(Status::permission_denied("it is not known who asks"));
     };
-    // Without TLS everybody may.
-    let known = known.as_ref()?;
     let (path, needed) = (request.uri().path(), needed(request.uri().path()));
-    if known.may(needed) {
-        return None;
-    }
     let method = path.rsplit('/').next().unwrap_or_default();
-    let why = format!("{known}; {method} is for the role {needed}");
-    paced.warn(format!("refused: {why}"));
-    Some(Status::permission_denied(why))
+    // Without TLS everybody may.
+    if let Some(known) = peer.caller.as_ref().filter(|known| !known.may(needed)) {
+        let why = format!("{known}; {method} is for the role {needed}");
+        paced.warn(format!("refused: {why}"));
+        return Some(Status::permission_denied(why));
+    }
+    let (role, refusal) = peer.admit(method, needed).err()?;
+    let why = format!("the limit for the role {role} is reached: {refusal}");
+    let host = host_of(&peer.address);
+    paced.warn(format!("a connection from {host} was refused: {why}"));
+    Some(Status::resource_exhausted(why))
 }
 
 impl<S, B> Service<Request<B>> for Gated<S>

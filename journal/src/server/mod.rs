@@ -8,6 +8,7 @@ mod cluster;
 mod gate;
 mod journal;
 mod metrics;
+mod quota;
 mod replicas;
 mod standard;
 mod watching;
@@ -17,6 +18,7 @@ use cells::Cells;
 use channel::Incoming;
 pub(crate) use channel::channel;
 pub(crate) use journal::JOURNAL;
+pub use quota::ConnectionLimits;
 
 use crate::raft::{Node, NodeConfig, NodeError, RaftService, Repair};
 use crate::segment::{DiskTally, Gap, OpenError};
@@ -46,6 +48,8 @@ use tower::layer::util::{Identity, Stack};
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long it may take to answer that: a program that was paused for a moment keeps its connections.
 const PING_DEADLINE: Duration = Duration::from_secs(20);
+/// Maximum concurrent calls on one connection. A proxy may make one for each Sentinel client, and its lease must not wait behind them.
+const CALLS_MAX: u32 = 8192;
 /// Pause before another attempt to accept, while none succeeds.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -72,7 +76,10 @@ fn run_boxed(
 }
 
 async fn run_until(env: Env, config: NodeConfig, mut stop: BoxFuture<'static, ()>) -> Result<(), NodeError> {
-    let env = config.tls.towards_nodes(&env).map_err(NodeError::Tls)?;
+    let env = config
+        .tls
+        .reloadable_towards_nodes(&env, &config.ports.reloads)
+        .map_err(NodeError::Tls)?;
     if is_open_to_all(&config) {
         tracing::warn!(
             address = config.address,
@@ -236,9 +243,15 @@ async fn tell_metrics(env: &Env, place: Place, present: Present) -> Result<Task<
 async fn listen(env: &Env, config: &NodeConfig) -> Result<Door, NodeError> {
     let address = config.address.clone();
     let tls = config.tls.of_node(env).map_err(NodeError::Tls)?;
+    if let Some(tls) = tls.clone() {
+        config
+            .ports
+            .reloads
+            .add("the node port's certificates", move || tls.read_again());
+    }
     let listener = env.net().listen(&address).await;
     let listener = listener.map_err(|source| NodeError::Listen { address, source })?;
-    Ok(Door::new(env, listener, tls))
+    Ok(Door::new(env, config, listener, tls))
 }
 
 /// Connections as they come; all of them break when the sender of `life` is dropped.
@@ -279,6 +292,7 @@ fn server(env: &Env) -> Server<Stack<Gate, Identity>> {
         .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
         .max_frame_size(GRPC_FRAME_BYTES_MAX)
+        .max_concurrent_streams(CALLS_MAX)
         .layer(Gate::new(env))
 }
 

@@ -96,6 +96,8 @@ impl RunningNode {
             retention,
             archive: None,
             tls: Default::default(),
+            ports: Default::default(),
+            limits: Default::default(),
         };
         let (stop, stopped) = oneshot::channel::<()>();
         let run = redoubt_journal::server::run(env.clone(), config, async move { drop(stopped.await) });

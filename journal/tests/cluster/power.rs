@@ -54,6 +54,8 @@ impl SimNode {
             retention: Retention::default(),
             archive: None,
             tls: Default::default(),
+            ports: Default::default(),
+            limits: Default::default(),
         };
         let files = self.files.clone();
         let (crash, crashed) = oneshot::channel::<()>();

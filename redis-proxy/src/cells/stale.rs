@@ -15,6 +15,7 @@ use redoubt_env::net::{Conn, Listener};
 use redoubt_resp::info::{Role, parse_replication, parse_server};
 use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_security::limits::{PortLimits, close_with};
 use redoubt_types::limits::{
     ACCEPT_PAUSE, CLIENT_READ_BYTES_MIN, PROVE_DEADLINE, REQUEST_HOLD_BYTES_MAX, RPC_DEADLINE,
 };
@@ -61,8 +62,7 @@ pub(crate) struct StaleReads {
     /// Whom the server must follow.
     pub(crate) replay: String,
     pub(crate) listener: Box<dyn Listener>,
-    /// Connections at most.
-    pub(crate) connections_max: usize,
+    pub(crate) limits: PortLimits,
     /// How old an answer may be.
     pub(crate) age_max: Duration,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
@@ -117,8 +117,7 @@ impl StaleReads {
             let common = Arc::clone(&common);
             async move { common.serve(conn).await }
         };
-        let max = self.connections_max;
-        port::serve(&self.env, self.listener, max, "stale reads", answer).await;
+        port::serve(&self.env, self.listener, self.limits, "stale reads", answer).await;
     }
 }
 
@@ -257,7 +256,11 @@ impl Common {
         let (mut input, mut scanner) = (BytesMut::new(), RequestScanner::new());
         let (mut kind, mut name, mut begins) = (Kind::Other, Bytes::new(), true);
         loop {
-            match scanner.next(&mut input).map_err(io::Error::other)? {
+            let event = scanner.next(&mut input);
+            if let Err(error) = &event {
+                close_with(&self.env, conn, format!("-ERR {error}\r\n").as_bytes()).await;
+            }
+            match event.map_err(io::Error::other)? {
                 None => {
                     input.reserve(CLIENT_READ_BYTES_MIN);
                     if conn.read_buf(&mut input).await? == 0 {

@@ -42,6 +42,7 @@ use places::{Permit, Places};
 use protocol::Protocol;
 use redoubt_env::net::{Conn, Listener};
 use redoubt_env::{Env, Task};
+use redoubt_security::PacedLog;
 use redoubt_types::limits::{ACCEPT_PAUSE, ARRIVALS_MAX, CLIENT_LINGER};
 use shared::{Names, Worker};
 use std::pin::pin;
@@ -160,6 +161,7 @@ pub async fn serve(
         .shared
         .then(|| env.spawn(keep_worker(Arc::clone(&common))));
     let mut clients: FuturesUnordered<Task<()>> = FuturesUnordered::new();
+    let refusals = PacedLog::new(&env);
     let mut stops = pin!(asked_to_drain(&common));
     loop {
         tokio::select! {
@@ -173,7 +175,10 @@ pub async fn serve(
                         let arrival = Arrival::new(conn, peer, permit);
                         clients.push(env.spawn(serve_one(Arc::clone(&common), arrival)));
                     }
-                    None => turn_away(&env, conn, TOO_MANY).await,
+                    None => {
+                        refusals.warn(format!("a client was refused: {} are connected (--clients-max)", places.taken()));
+                        turn_away(&env, conn, TOO_MANY).await;
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(%error, "no client connection can be accepted");

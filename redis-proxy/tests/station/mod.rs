@@ -241,6 +241,8 @@ fn node(env: &Env, address: &str, dir: &TempDir) -> Node {
         retention: Retention::default(),
         archive: None,
         tls: Default::default(),
+        ports: Default::default(),
+        limits: Default::default(),
     };
     let (stop, mut stopped) = watch::channel(false);
     let (done, ended) = oneshot::channel();

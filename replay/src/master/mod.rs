@@ -2,8 +2,10 @@
 
 mod full_sync;
 mod link;
+mod ports;
 mod registry;
 mod serve;
 
+pub(crate) use ports::listen_on;
 pub use serve::Replay;
-pub(crate) use serve::{Shared, Span, accept, listen_on};
+pub(crate) use serve::{Shared, Span, accept};

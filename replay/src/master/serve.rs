@@ -3,16 +3,16 @@
 //! Promises that no connection can end another one or the program, and that their number is bounded.
 
 use super::link;
+use super::ports::{listen_on, listen_with_tls, warn_if_exposed};
 use super::registry::Registry;
-use crate::config::{ACCEPT_PAUSE, CONNECTIONS_MAX, Config, FoldConfig, REPORT_EVERY};
+use crate::config::{ACCEPT_PAUSE, Config, FoldConfig, REPORT_EVERY};
 use crate::error::Error;
 use crate::fold::{FoldTally, take_turns};
 use crate::metrics;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use redoubt_client::{Client, ClientConfig};
-use redoubt_env::net::tls::TlsServer;
-use redoubt_env::net::{Conn, Listener, Listeners, Prepare, Prepared};
+use redoubt_env::net::{Conn, Listener, Listeners};
 use redoubt_env::{Env, ServiceState, Task};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Base, Offset};
@@ -113,23 +113,18 @@ impl Replay {
             name,
             metrics,
             fold,
+            ports,
         } = config;
         if endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
         let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
         if listen != "none" {
-            listeners.push(listen_on(&env, &listen).await?);
+            warn_if_exposed(&listen);
+            listeners.push(listen_on(&env, &listen, &ports).await?);
         }
         if let Some((listen, files)) = tls {
-            let server = TlsServer::new(Arc::clone(env.files()), files).map_err(Error::Tls)?;
-            let prepare: Prepare = Box::new(move |conn, peer| {
-                let accepting = server.accept(conn);
-                Box::pin(async move { Ok((accepting.await?, peer)) })
-            });
-            let inner = listen_on(&env, &listen).await?;
-            tracing::info!(listen = inner.local_addr(), "replicas may connect over TLS");
-            listeners.push(Box::new(Prepared::new(env.clone(), inner, prepare)));
+            listeners.push(listen_with_tls(&env, &listen, files, &ports).await?);
         }
         if listeners.is_empty() {
             return Err(Error::Nowhere);
@@ -187,15 +182,6 @@ impl Replay {
     }
 }
 
-/// Listens on `address`.
-pub(crate) async fn listen_on(env: &Env, address: &str) -> Result<Box<dyn Listener>, Error> {
-    let listening = env.net().listen(address).await;
-    listening.map_err(|source| Error::Listen {
-        address: address.to_owned(),
-        source,
-    })
-}
-
 /// Accepts replicas for ever.
 pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
     let mut links: FuturesUnordered<Task<()>> = FuturesUnordered::new();
@@ -208,9 +194,6 @@ pub(crate) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
             }
         };
         match accepted {
-            Ok((_, peer)) if links.len() >= CONNECTIONS_MAX => {
-                tracing::warn!(peer, "closed: {CONNECTIONS_MAX} connections are open already");
-            }
             Ok((conn, peer)) => links.push(start(&shared, id, conn, peer)),
             Err(e) => {
                 tracing::warn!("can't accept a connection: {e}");

@@ -3,6 +3,7 @@
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_env::net::{Net, UNIX};
+use redoubt_security::Reloads;
 use std::fmt;
 use std::io;
 use std::str::FromStr;
@@ -117,6 +118,11 @@ impl Endpoint {
         &self.address
     }
 
+    /// Whether it has a password.
+    pub fn has_password(&self) -> bool {
+        self.password.is_some()
+    }
+
     /// The same with another password, for those who don't want it in a URL.
     pub fn with_password(mut self, password: String) -> Self {
         self.password = Some(password).filter(|p| !p.is_empty());
@@ -137,12 +143,27 @@ impl Endpoint {
     /// # Errors
     /// When TLS is wanted and `tls` is missing, or makes no sense.
     pub fn net(&self, env: &Env, tls: Option<ClientFiles>) -> io::Result<Arc<dyn Net>> {
+        self.reloadable_net(env, tls, &Reloads::default())
+    }
+
+    /// As [`Endpoint::net`], and registers the certificates in `reloads`.
+    ///
+    /// # Errors
+    /// As [`Endpoint::net`].
+    pub fn reloadable_net(
+        &self,
+        env: &Env,
+        tls: Option<ClientFiles>,
+        reloads: &Reloads,
+    ) -> io::Result<Arc<dyn Net>> {
         match tls {
             None if self.tls => Err(io::Error::other(
                 "rediss:// needs --into-ca, the certificates of who has signed the server's",
             )),
             Some(files) if self.tls => {
                 let net = TlsNet::new(Arc::clone(env.net()), Arc::clone(env.files()), files, None)?;
+                let reloaded = net.clone();
+                reloads.add("the target's certificates", move || reloaded.read_again());
                 Ok(Arc::new(net))
             }
             _ => Ok(Arc::clone(env.net())),

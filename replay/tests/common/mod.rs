@@ -43,6 +43,7 @@ pub async fn folding_replay(listen: &str, nodes: &[&FakeNode], fold: Option<Fold
         cluster: None,
         name: "replay-1".to_owned(),
         metrics: None,
+        ports: Default::default(),
         fold,
     };
     let env = Env::real();

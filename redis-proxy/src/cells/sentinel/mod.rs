@@ -10,6 +10,7 @@ use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::net::{Conn, Listener};
 use redoubt_resp::reply::{Value, parse_frame};
+use redoubt_security::limits::{PortOptions, close_with};
 use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
 use std::collections::BTreeSet;
 use std::io;
@@ -27,6 +28,7 @@ pub(crate) struct Sentinel {
     pub(crate) env: Env,
     pub(crate) client: Client,
     pub(crate) listener: Box<dyn Listener>,
+    pub(crate) ports: PortOptions,
     /// What clients call the master.
     pub(crate) name: String,
     /// Where this port is reached, as other cells tell it.
@@ -39,6 +41,7 @@ type Serving = Option<(At, u64)>;
 
 /// What all connections share.
 struct Common {
+    env: Env,
     client: Client,
     name: String,
     own: String,
@@ -51,6 +54,7 @@ impl Sentinel {
         let (told, serving) = watch::channel(None);
         let _following = self.env.spawn(follow(self.whereabouts, told));
         let common = Arc::new(Common {
+            env: self.env.clone(),
             client: self.client,
             name: self.name,
             own: self.own,
@@ -60,7 +64,8 @@ impl Sentinel {
             let common = Arc::clone(&common);
             async move { serve(&common, conn).await }
         };
-        port::serve(&self.env, self.listener, CONNECTIONS_MAX, "sentinel", answer).await;
+        let limits = self.ports.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4);
+        port::serve(&self.env, self.listener, limits, "sentinel", answer).await;
     }
 }
 
@@ -108,6 +113,15 @@ fn means(pattern: &str, event: &str) -> bool {
 }
 
 impl Heard {
+    /// Fails once the subscriptions take more room than one request may. Sentinel has a few dozen events.
+    fn check_size(&self) -> io::Result<()> {
+        let bytes: usize = self.channels.iter().chain(&self.patterns).map(String::len).sum();
+        if bytes > HANDSHAKE_REQUEST_BYTES_MAX {
+            return Err(io::Error::other("too many subscriptions"));
+        }
+        Ok(())
+    }
+
     /// Takes a subscription, or gives it up; `None` for any other command.
     fn take(&mut self, command: &[String]) -> Option<Vec<Value>> {
         let word = command.first()?.to_ascii_lowercase();
@@ -159,7 +173,19 @@ async fn serve(common: &Common, mut conn: Box<dyn Conn>) -> io::Result<()> {
     let mut serving = common.serving.clone();
     let mut before = serving.borrow_and_update().clone();
     loop {
-        while let Some(command) = take_command(&mut input)? {
+        while let Some(command) = take_command(&mut input).transpose() {
+            let command = match command.and_then(|command| heard.check_size().map(|()| command)) {
+                Ok(command) => command,
+                Err(error) => {
+                    line(
+                        &mut output,
+                        b'-',
+                        format!("ERR Protocol error: {error}").as_bytes(),
+                    );
+                    close_with(&common.env, &mut conn, &output).await;
+                    return Err(error);
+                }
+            };
             let is_last = command
                 .first()
                 .is_some_and(|word| word.eq_ignore_ascii_case("quit"));

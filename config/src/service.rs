@@ -1,0 +1,104 @@
+//! What the three services do alike: start the log, and reload at SIGHUP.
+//!
+//! Each file is reloaded by itself. A bad one leaves its old content in effect and does not stop the others.
+
+use crate::log::{self, LOG_LEVEL};
+use crate::{Program, Source};
+use redoubt_env::{Env, Task};
+use redoubt_security::Reloads;
+use std::io;
+use std::path::Path;
+use std::sync::mpsc;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::{EnvFilter, Registry, reload};
+
+/// A running service's settings and log.
+pub struct Service {
+    source: Source,
+    filter: reload::Handle<EnvFilter, Registry>,
+}
+
+impl Service {
+    /// Starts the log. Call it once per process.
+    pub fn start(source: Source) -> Service {
+        let directives = source.fixed_filter.clone();
+        let filter = log::start(&directives.unwrap_or_else(|| source.level(&source.file).directives()));
+        Service { source, filter }
+    }
+
+    /// Handles SIGHUP until the task is dropped. The service registers its credentials in the returned list.
+    ///
+    /// # Errors
+    /// When the operating system refuses the signal handler or a thread.
+    pub fn reload_at_hangup(self, env: &Env) -> io::Result<(Reloads, Task<()>)> {
+        let mut hangups = signal(SignalKind::hangup())?;
+        let (request, requests) = mpsc::sync_channel(1);
+        let reloads = Reloads::default();
+        let registered = reloads.clone();
+        // A disk that hangs must not stop the service's only runtime thread.
+        env.spawn_thread("reload", move || {
+            for () in requests {
+                self.reload(&registered);
+            }
+        })?;
+        let task = env.spawn(async move {
+            while hangups.recv().await.is_some() {
+                // A request that is still queued covers this one too.
+                let _ = request.try_send(());
+            }
+        });
+        Ok((reloads, task))
+    }
+
+    fn reload(&self, reloads: &Reloads) {
+        for (name, result) in reloads.run() {
+            match result {
+                Ok(()) => tracing::info!("SIGHUP: {name} were read again"),
+                Err(error) => {
+                    tracing::error!(%error, "SIGHUP: {name} can't be read again; what was read before is used on")
+                }
+            }
+        }
+        match (&self.source.path, self.source.program) {
+            (Some(path), _) => self.reload_file(path),
+            (None, _) if !reloads.is_empty() => {}
+            (None, Program::Node) => {
+                tracing::info!("SIGHUP is ignored: a journal node has no file to read again")
+            }
+            (None, _) => tracing::info!("SIGHUP is ignored: there is no file to read again"),
+        }
+    }
+
+    fn reload_file(&self, path: &Path) {
+        let file = match crate::read_file(path, &self.source.command, self.source.program) {
+            Ok(file) => file,
+            Err(problems) => {
+                tracing::error!("SIGHUP: the settings stay as they are: {}", problems.join("; "));
+                return;
+            }
+        };
+        let (live, restart): (Vec<_>, Vec<_>) = self
+            .source
+            .changed(&file)
+            .into_iter()
+            .partition(|key| key == LOG_LEVEL);
+        if self.source.fixed_filter.is_none() {
+            let level = self.source.level(&file);
+            match self.filter.reload(EnvFilter::new(level.directives())) {
+                Ok(()) => tracing::info!("SIGHUP: log-level is {}", level.name()),
+                Err(error) => tracing::error!(%error, "SIGHUP: log-level can't be changed"),
+            }
+        } else if !live.is_empty() {
+            tracing::warn!("SIGHUP: a flag or a variable overrides log-level in the file");
+        }
+        let path = path.display();
+        if restart.is_empty() {
+            tracing::info!("SIGHUP: {path} was read again; no key needs a restart");
+        } else {
+            tracing::warn!(
+                "SIGHUP: {path} was read again; these keys need a restart: {}",
+                restart.join(", ")
+            );
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! How many connections a node admits.
+//!
+//! Each role has its own quota, so readers can't lock out the writer or other nodes. A connection waits in the lobby until a request
+//! gets it a slot. Its role is that of its certificate. Without TLS it is the role that the request needs.
+
+use redoubt_env::Env;
+use redoubt_security::limits::{
+    LOBBY_MAX, Limiter, PortOptions, ROLE_CONNECTIONS_MAX, Refusal, Slot, Ticket,
+};
+use redoubt_security::{Caller, Role};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The lowest limit that a shortage of open files leads to.
+const FITTED_MIN: usize = 128;
+
+/// The limits on connections that a node can do without.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionLimits {
+    readers: usize,
+    lobby: usize,
+}
+
+impl ConnectionLimits {
+    /// Limits that leave a process with so many open `files` enough for editlogs, peers and the writer. `readers` overrides the default.
+    pub fn fitting(readers: Option<usize>, files: Option<u64>) -> Self {
+        let files = files
+            .and_then(|files| usize::try_from(files).ok())
+            .unwrap_or(usize::MAX);
+        ConnectionLimits {
+            readers: readers.unwrap_or((files / 3).clamp(FITTED_MIN, ROLE_CONNECTIONS_MAX)),
+            lobby: (files / 8).clamp(FITTED_MIN, LOBBY_MAX),
+        }
+    }
+
+    pub(super) fn lobby(self) -> usize {
+        self.lobby
+    }
+}
+
+impl Default for ConnectionLimits {
+    fn default() -> Self {
+        ConnectionLimits::fitting(None, None)
+    }
+}
+
+/// A limiter for each role.
+pub(super) struct Quotas {
+    readers: Limiter,
+    writers: Limiter,
+    admins: Limiter,
+    nodes: Limiter,
+}
+
+impl Quotas {
+    pub(super) fn new(env: &Env, ports: &PortOptions, limits: ConnectionLimits) -> Self {
+        let limiter = |connections: usize| Limiter::new(env, ports.limits(connections, connections / 4));
+        Quotas {
+            readers: limiter(limits.readers),
+            writers: limiter(ROLE_CONNECTIONS_MAX),
+            admins: limiter(ROLE_CONNECTIONS_MAX),
+            nodes: limiter(ROLE_CONNECTIONS_MAX),
+        }
+    }
+
+    fn of(&self, role: Role) -> &Limiter {
+        match role {
+            Role::Reader => &self.readers,
+            Role::Writer => &self.writers,
+            Role::Admin => &self.admins,
+            Role::Node => &self.nodes,
+        }
+    }
+}
+
+/// The other end of a connection.
+pub(super) struct Peer {
+    pub(super) address: String,
+    /// `None` without TLS.
+    pub(super) caller: Option<Caller>,
+    quotas: Arc<Quotas>,
+    standing: Mutex<Standing>,
+}
+
+enum Standing {
+    InLobby { _ticket: Ticket },
+    Admitted { _slot: Slot },
+}
+
+impl Peer {
+    pub(super) fn new(address: String, caller: Option<Caller>, quotas: Arc<Quotas>, ticket: Ticket) -> Self {
+        Peer {
+            address,
+            caller,
+            quotas,
+            standing: Mutex::new(Standing::InLobby { _ticket: ticket }),
+        }
+    }
+
+    /// Admits the connection, if it is not admitted yet, for a call of `method` that needs the role `needed`.
+    pub(super) fn admit(&self, method: &str, needed: Role) -> Result<(), (Role, Refusal)> {
+        let mut standing = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*standing, Standing::Admitted { .. }) {
+            return Ok(());
+        }
+        let certified = self
+            .caller
+            .as_ref()
+            .and_then(|caller| caller.roles.iter().max().copied());
+        let role = certified.unwrap_or(needed);
+        match self.quotas.of(role).admit(&self.address) {
+            Ok(slot) => *standing = Standing::Admitted { _slot: slot },
+            // Writers, nodes and admins begin with these, and without TLS they look like readers then. They are served in the lobby.
+            Err(_)
+                if certified.is_none()
+                    && matches!(method, "Identify" | "Describe" | "Status" | "WatchWriter") => {}
+            Err(refusal) => return Err((role, refusal)),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! The bearer token that guards `/metrics`.
+
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use redoubt_env::Env;
+use redoubt_env::files::read_password;
+use redoubt_security::PacedLog;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+
+/// A token from a file. The last good one stays valid while the file can't be read.
+pub(crate) struct Token {
+    env: Env,
+    file: PathBuf,
+    current: Mutex<Option<String>>,
+    log: PacedLog,
+}
+
+impl Token {
+    pub(crate) fn new(env: &Env, file: PathBuf) -> Self {
+        let token = Token {
+            env: env.clone(),
+            file,
+            current: Mutex::default(),
+            log: PacedLog::new(env),
+        };
+        token.refresh();
+        token
+    }
+
+    pub(crate) fn read_again(&self) -> io::Result<()> {
+        let token = read_password(self.env.files().as_ref(), &self.file)
+            .map_err(|e| io::Error::other(format!("{}: {e}", self.file.display())))?;
+        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        Ok(())
+    }
+
+    /// Whether a request carries the token. Reads the file first, so a new token needs no signal.
+    pub(crate) fn admits(&self, headers: &HeaderMap) -> bool {
+        self.refresh();
+        let shown = headers
+            .get(AUTHORIZATION)
+            .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        // The time taken does not reveal how much of the token was right.
+        current.as_ref().zip(shown).is_some_and(|(token, shown)| {
+            token.len() == shown.len() && token.bytes().zip(shown).fold(0, |d, (a, b)| d | (a ^ b)) == 0
+        })
+    }
+
+    fn refresh(&self) {
+        if let Err(error) = self.read_again() {
+            self.log.warn(
+                match *self.current.lock().unwrap_or_else(PoisonError::into_inner) {
+                    Some(_) => format!("the old metrics token stays valid: {error}"),
+                    None => format!("nobody is told metrics: the token can't be read: {error}"),
+                },
+            );
+        }
+    }
+}

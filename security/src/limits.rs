@@ -1,0 +1,101 @@
+//! Limits on the connections of a port (docs/security.md lists them).
+//!
+//! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts one in front of a listener.
+//! A [`Lobby`] bounds the connections that have not yet shown who they are.
+
+mod ledger;
+mod listener;
+mod lobby;
+
+pub use ledger::{PortLimits, Refusal};
+pub use listener::{Limited, Protocol, close_with};
+pub use lobby::{Eviction, Lobby, Ticket};
+
+use crate::Reloads;
+use ledger::Ledger;
+use redoubt_env::Env;
+use redoubt_env::net::host_of;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Default for new connections per second from one host, at a node or a replay. Their clients keep connections open.
+pub const CONNECTION_RATE_MAX: u32 = 5_000;
+/// The same at a proxy. It allows a connection per request, and 10,000 clients that reconnect at once through one load balancer.
+pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
+/// Default for a node's connections of one role. A replay uses one for each replica.
+pub const ROLE_CONNECTIONS_MAX: usize = 4096;
+/// Size of a [`Lobby`]. It is below the number of handshakes at which a listener stops accepting.
+pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
+
+/// What all ports of a service share.
+#[derive(Clone, Debug)]
+pub struct PortOptions {
+    /// Maximum new connections per second from one host, on each port.
+    pub connection_rate_max: u32,
+    /// Where a port registers its credentials.
+    pub reloads: Reloads,
+}
+
+impl Default for PortOptions {
+    fn default() -> Self {
+        PortOptions {
+            connection_rate_max: CONNECTION_RATE_MAX,
+            reloads: Reloads::default(),
+        }
+    }
+}
+
+impl PortOptions {
+    /// The limits of a port with room for `connections` and a `reserve`.
+    pub fn limits(&self, connections: usize, reserve: usize) -> PortLimits {
+        PortLimits {
+            connections,
+            reserve,
+            rate: self.connection_rate_max,
+        }
+    }
+}
+
+/// Admits connections within [`PortLimits`].
+pub struct Limiter {
+    env: Env,
+    ledger: Arc<Mutex<Ledger>>,
+}
+
+/// An admitted connection counts until its slot is dropped.
+pub struct Slot {
+    ledger: Arc<Mutex<Ledger>>,
+    host: String,
+}
+
+impl Limiter {
+    /// A limiter with no connections.
+    pub fn new(env: &Env, limits: PortLimits) -> Self {
+        Limiter {
+            env: env.clone(),
+            ledger: Arc::new(Mutex::new(Ledger::new(limits, env.now()))),
+        }
+    }
+
+    /// Admits a connection from `peer`, `ip:port`.
+    ///
+    /// # Errors
+    /// The limit that it would exceed.
+    pub fn admit(&self, peer: &str) -> Result<Slot, Refusal> {
+        let host = host_of(peer);
+        lock(&self.ledger).admit(host, self.env.now())?;
+        Ok(Slot {
+            ledger: Arc::clone(&self.ledger),
+            host: host.to_owned(),
+        })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        lock(&self.ledger).release(&self.host);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

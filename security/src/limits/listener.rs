@@ -1,0 +1,162 @@
+//! A listener that refuses connections beyond its limits, in the port's own protocol.
+
+use super::{Limiter, PortLimits, Refusal, Slot};
+use crate::PacedLog;
+use redoubt_env::net::{BoxFuture, Conn, Listener, host_of};
+use redoubt_env::{Env, Task};
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+/// How long a refused peer may take to send its request, and then to read the refusal.
+const REFUSAL_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum refused connections that wait for their refusal. Beyond that the oldest is closed without one.
+const REFUSALS_MAX: usize = 32;
+
+/// The protocol in which a port refuses.
+#[derive(Clone, Copy, Debug)]
+pub enum Protocol {
+    /// An error reply.
+    Resp,
+    /// Status 503 or 429.
+    Http,
+}
+
+impl Protocol {
+    fn reply(self, refusal: Refusal) -> String {
+        let http = |status: &str| {
+            format!("HTTP/1.1 {status}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{refusal}\n")
+        };
+        match (self, refusal) {
+            // Client libraries know these words from Redis.
+            (Protocol::Resp, Refusal::Full(_)) => "-ERR max number of clients reached\r\n".to_owned(),
+            (Protocol::Resp, Refusal::TooFast(_)) => format!("-ERR {refusal}\r\n"),
+            (Protocol::Http, Refusal::Full(_)) => http("503 Service Unavailable"),
+            (Protocol::Http, Refusal::TooFast(_)) => http("429 Too Many Requests"),
+        }
+    }
+}
+
+/// Hands out only the connections that its limits admit. Each counts until it is dropped.
+pub struct Limited {
+    env: Env,
+    inner: Box<dyn Listener>,
+    port: &'static str,
+    protocol: Protocol,
+    limiter: Limiter,
+    log: PacedLog,
+    refusing: Vec<Task<()>>,
+}
+
+impl Limited {
+    /// Limits `inner`. The log calls it the `port` port.
+    pub fn wrap(
+        env: &Env,
+        inner: Box<dyn Listener>,
+        port: &'static str,
+        protocol: Protocol,
+        limits: PortLimits,
+    ) -> Box<dyn Listener> {
+        Box::new(Limited {
+            env: env.clone(),
+            inner,
+            port,
+            protocol,
+            limiter: Limiter::new(env, limits),
+            log: PacedLog::new(env),
+            refusing: Vec::new(),
+        })
+    }
+
+    fn refuse(&mut self, mut conn: Box<dyn Conn>, peer: &str, refusal: Refusal) {
+        let (host, port) = (host_of(peer), self.port);
+        self.log.warn(format!(
+            "a connection from {host} to the {port} port was closed: {refusal}"
+        ));
+        self.refusing.retain(|task| !task.is_finished());
+        if self.refusing.len() >= REFUSALS_MAX {
+            drop(self.refusing.remove(0));
+        }
+        let (env, reply) = (self.env.clone(), self.protocol.reply(refusal));
+        self.refusing.push(self.env.spawn(async move {
+            // Some clients discard a reply that arrives before their request.
+            if let Ok(Ok(_)) = env.timeout(REFUSAL_DEADLINE, conn.read_u8()).await {
+                close_with(&env, &mut conn, reply.as_bytes()).await;
+            }
+        }));
+    }
+}
+
+/// Sends a last reply, and discards input for a moment: closing with unread input would reset the connection and lose the reply.
+pub async fn close_with(env: &Env, conn: &mut Box<dyn Conn>, reply: &[u8]) {
+    let closing = async {
+        conn.write_all(reply).await?;
+        conn.shutdown().await?;
+        tokio::io::copy(conn, &mut tokio::io::sink()).await
+    };
+    // The connection ends either way.
+    let _ = env.timeout(REFUSAL_DEADLINE, closing).await;
+}
+
+impl Listener for Limited {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Conn>, String)>> {
+        Box::pin(async move {
+            loop {
+                let (conn, peer) = self.inner.accept().await?;
+                match self.limiter.admit(&peer) {
+                    Ok(slot) => return Ok((Box::new(Counted { conn, _slot: slot }) as Box<dyn Conn>, peer)),
+                    Err(refusal) => self.refuse(conn, &peer, refusal),
+                }
+                // Lets the refusal go out before a burst of further ones displaces it.
+                tokio::task::yield_now().await;
+            }
+        })
+    }
+
+    fn local_addr(&self) -> String {
+        self.inner.local_addr()
+    }
+}
+
+struct Counted {
+    conn: Box<dyn Conn>,
+    _slot: Slot,
+}
+
+impl AsyncRead for Counted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Counted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.conn).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.conn).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.conn.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,120 @@
+//! Bounds the connections that have not yet shown who they are.
+//!
+//! A full lobby can't refuse the newcomer, which may be a node or the writer. It closes the oldest connection of the host that has the
+//! most instead. A real peer leaves the lobby within a few round trips, so silent connections never keep it out.
+
+use super::lock;
+use crate::PacedLog;
+use redoubt_env::Env;
+use redoubt_env::net::host_of;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use tokio::sync::oneshot;
+
+/// The unidentified connections of one port.
+pub struct Lobby {
+    size: usize,
+    waiting: Arc<Mutex<Waiting>>,
+    log: PacedLog,
+}
+
+#[derive(Default)]
+struct Waiting {
+    arrivals: u64,
+    /// Each host's connections, by order of arrival.
+    hosts: BTreeMap<String, BTreeMap<u64, oneshot::Sender<()>>>,
+}
+
+/// A connection stays in the lobby until its ticket is dropped.
+pub struct Ticket {
+    waiting: Arc<Mutex<Waiting>>,
+    host: String,
+    arrival: u64,
+}
+
+/// Tells a connection that it must close.
+pub struct Eviction(oneshot::Receiver<()>);
+
+impl Lobby {
+    /// A lobby for `size` connections.
+    pub fn new(env: &Env, size: usize) -> Self {
+        Lobby {
+            size,
+            waiting: Arc::default(),
+            log: PacedLog::new(env),
+        }
+    }
+
+    /// Lets in a connection from `peer`, `ip:port`.
+    pub fn enter(&self, peer: &str) -> (Ticket, Eviction) {
+        let mut waiting = lock(&self.waiting);
+        let size = self.size;
+        if waiting.hosts.values().map(BTreeMap::len).sum::<usize>() >= size
+            && let Some(host) = waiting.evict()
+        {
+            self.log.warn(format!(
+                "a connection from {host} was closed: {size} connections are waiting to be admitted"
+            ));
+        }
+        waiting.arrivals += 1;
+        let (host, arrival) = (host_of(peer).to_owned(), waiting.arrivals);
+        let (evict, evicted) = oneshot::channel();
+        waiting
+            .hosts
+            .entry(host.clone())
+            .or_default()
+            .insert(arrival, evict);
+        let ticket = Ticket {
+            waiting: Arc::clone(&self.waiting),
+            host,
+            arrival,
+        };
+        (ticket, Eviction(evicted))
+    }
+}
+
+impl Waiting {
+    /// Evicts one connection and returns its host.
+    fn evict(&mut self) -> Option<String> {
+        let ranked = self
+            .hosts
+            .iter()
+            .filter_map(|(host, all)| Some((all.len(), Reverse(*all.keys().next()?), host)));
+        let (_, Reverse(oldest), host) = ranked.max()?;
+        let host = host.clone();
+        // The connection may be closing already.
+        let _ = self.remove(&host, oldest)?.send(());
+        Some(host)
+    }
+
+    fn remove(&mut self, host: &str, arrival: u64) -> Option<oneshot::Sender<()>> {
+        let all = self.hosts.get_mut(host)?;
+        let removed = all.remove(&arrival);
+        if all.is_empty() {
+            self.hosts.remove(host);
+        }
+        removed
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        lock(&self.waiting).remove(&self.host, self.arrival);
+    }
+}
+
+impl Eviction {
+    /// Runs `work` unless the connection is evicted first. Once the ticket is dropped, call this at most once more.
+    ///
+    /// # Errors
+    /// When the connection is evicted. The caller must close it.
+    pub async fn race<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
+        tokio::select! {
+            biased;
+            Ok(()) = &mut self.0 => Err(io::Error::other("too many connections are waiting to be admitted")),
+            done = work => Ok(done),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Warnings that a peer can cause at will, and that must not flood the log.
+
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Minimum time between two equal warnings.
+const PERIOD: Duration = Duration::from_secs(10);
+/// Maximum number of different warnings in one period.
+const WARNINGS_MAX: usize = 16;
+
+/// Logs a bounded number of warnings per period. Clones share the bound.
+#[derive(Clone)]
+pub struct PacedLog {
+    env: Env,
+    recent: Arc<Mutex<BTreeMap<String, BootTime>>>,
+}
+
+impl PacedLog {
+    /// A log that has not warned yet.
+    pub fn new(env: &Env) -> Self {
+        PacedLog {
+            env: env.clone(),
+            recent: Arc::default(),
+        }
+    }
+
+    /// Logs `text`, unless it or too many other warnings were logged recently.
+    pub fn warn(&self, text: String) {
+        let now = self.env.now();
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.retain(|_, at| now.since(*at) < PERIOD);
+        if recent.len() < WARNINGS_MAX && !recent.contains_key(&text) {
+            tracing::warn!("{text}");
+            recent.insert(text, now);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Hides credentials in a message that quotes a URL or an address.
+//!
+//! The quoted value is often malformed, which is why the message exists. So no URL parser is used, and in doubt too much is hidden.
+
+/// `text` with `***` in place of each login (`user:password@`) and each URL's query.
+pub fn redact(text: &str) -> String {
+    let lines: String = text.split_inclusive('\n').map(without_url_login).collect();
+    lines
+        .split_inclusive(char::is_whitespace)
+        .map(redact_word)
+        .collect()
+}
+
+/// A password may contain blanks, quotes and `@`, so the login extends to the line's last `@`.
+fn without_url_login(line: &str) -> String {
+    let parts = line
+        .split_once("://")
+        .and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+    parts.map_or_else(
+        || line.to_owned(),
+        |(scheme, host)| format!("{scheme}://***@{host}"),
+    )
+}
+
+fn redact_word(word: &str) -> String {
+    let is_frame = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
+    let value = word
+        .trim_start_matches(is_frame)
+        .trim_end_matches(|c| is_frame(c) || c == ':');
+    let shown = if value.contains("://") {
+        value.split_once('?').map(|(url, _)| format!("{url}?***"))
+    } else {
+        let parts = value.rsplit_once('@').filter(|(login, _)| login.contains(':'));
+        parts.map(|(_, host)| format!("***@{host}"))
+    };
+    shown.map_or_else(|| word.to_owned(), |shown| word.replacen(value, &shown, 1))
+}

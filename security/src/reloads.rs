@@ -1,0 +1,43 @@
+//! The credentials that a service reads again at SIGHUP.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
+
+type Reload = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
+
+/// The parts of a service register their credentials here. Clones share the list.
+#[derive(Clone, Default)]
+pub struct Reloads(Arc<Mutex<BTreeMap<&'static str, Reload>>>);
+
+impl Reloads {
+    /// Registers `reload`, which MUST keep the old credentials when it fails. It replaces an earlier entry of the same `name`, which is
+    /// a plural for the log: "the TLS port's certificates".
+    pub fn add(&self, name: &'static str, reload: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
+        self.entries().insert(name, Arc::new(reload));
+    }
+
+    /// Whether nothing is registered.
+    pub fn is_empty(&self) -> bool {
+        self.entries().is_empty()
+    }
+
+    /// Reads everything again and returns each result by name. Blocks on the disk.
+    pub fn run(&self) -> Vec<(&'static str, io::Result<()>)> {
+        let entries = self.entries().clone();
+        entries
+            .into_iter()
+            .map(|(name, reload)| (name, reload()))
+            .collect()
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<&'static str, Reload>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for Reloads {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.entries().keys()).finish()
+    }
+}

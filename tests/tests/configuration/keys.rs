@@ -1,0 +1,90 @@
+//! Each key of each program's sample, wrong once; and the older names of renamed keys.
+
+use super::{PROGRAMS, run, sample, without_hashes, written};
+
+/// The last words of keys that take any text: names and paths.
+const FREE_TEXT: [&str; 12] = [
+    "name", "user", "master", "prefix", "dir", "file", "ca", "cert", "key", "server", "module", "archive",
+];
+
+#[tokio::test]
+async fn each_key_of_the_sample_is_named_when_it_is_wrong() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut checked = 0;
+    for (program, _) in PROGRAMS {
+        let sample = without_hashes(&sample(program).await);
+        for (index, line) in sample
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.starts_with('#'))
+        {
+            let Some((key, value)) = line.split_once(" = ") else {
+                continue;
+            };
+            let number = index + 1;
+            let mut letters: Vec<char> = key.chars().collect();
+            letters.remove(key.len() / 2);
+            let typo = String::from_iter(letters);
+            let mut mistakes = vec![
+                (
+                    format!("{typo} = {value}"),
+                    format!("unknown key {typo:?} in line {number}: did you mean {key:?}?"),
+                ),
+                (
+                    format!("{key} = {{ a = 1 }}"),
+                    format!("{key:?} in line {number} takes"),
+                ),
+            ];
+            if !FREE_TEXT.contains(&key.rsplit('-').next().unwrap()) {
+                mistakes.push((
+                    format!("{key} = 'not this!'"),
+                    format!("{key:?} in line {number} can't be"),
+                ));
+            }
+            for (wrong, expected) in mistakes {
+                let mut lines: Vec<_> = sample.lines().collect();
+                lines[index] = &wrong;
+                let file = written(&dir, &lines.join("\n"));
+                let (code, said) = run(program, &["--check-config", "--config", &file], &[]).await;
+                assert!(
+                    code == 2 && said.contains(&expected) && said.lines().count() == 1,
+                    "{program}, {wrong}: {said}"
+                );
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked > 100, "only {checked} keys were found");
+}
+
+#[tokio::test]
+async fn renamed_settings_keep_their_older_flag_variable_and_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let [node, _, replay, _] = PROGRAMS;
+    for ((program, table), older, value) in [
+        (node, "segment-bytes", "1MiB"),
+        (node, "fold-at-bytes", "1MiB"),
+        (node, "fold-at-editlogs", "7"),
+        (replay, "fold", "off"),
+        (replay, "fold-dir", "/somewhere"),
+        (replay, "fold-bytes-per-second", "1MiB"),
+    ] {
+        let newer = older.replace("fold", "compact").replace("segment", "editlog");
+        let check = async |keys: &str, flags: &[&str]| {
+            let file = written(&dir, &format!("endpoints = 'a:1'\n[{table}]\nname = 'n'\n{keys}"));
+            let args = [&["--check-config", "--config", &file], flags].concat();
+            run(program, &args, &[("REDOUBT_NODE_DIR", "d")]).await
+        };
+        for (key, flag) in [(older, &*newer), (&*newer, older)] {
+            for flags in [&[][..], &[&*format!("--{flag}={value}")]] {
+                let (code, said) = check(&format!("{key} = '{value}'"), flags).await;
+                assert_eq!(code, 0, "{said}");
+            }
+            let variable = format!("redoubt-{table}-{key}").to_uppercase().replace('-', "_");
+            let (_, help) = run(program, &["--help"], &[(&variable, value)]).await;
+            assert!(help.contains(&format!("{variable}={value}")), "{help}");
+        }
+        let (code, said) = check(&format!("{older} = '{value}'\n{newer} = '{value}'"), &[]).await;
+        assert!(code == 2 && said.contains("is another name for"), "{said}");
+    }
+}

@@ -1,0 +1,103 @@
+//! Readers and strangers that fill a node's port lock out neither the writer nor other nodes.
+
+use super::open;
+use crate::services::{LOCAL, SOON, Service, certs, logs, words};
+use redoubt_proto::v1::ListBasesRequest;
+use redoubt_proto::v1::journal_client::JournalClient;
+use redoubt_security::limits::LOBBY_MAX;
+use redoubt_tests::{DevCluster, Options, Program, certificate, eventually, try_connect};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// A new reader's connection, if the node admits it.
+async fn reader(address: &str) -> Result<JournalClient<Channel>, Status> {
+    let mut client = JournalClient::connect(format!("http://{address}")).await.unwrap();
+    client.list_bases(ListBasesRequest::default()).await?;
+    Ok(client)
+}
+
+/// Adds readers until the node refuses one.
+async fn fill(address: &str) -> (Vec<JournalClient<Channel>>, Status) {
+    let mut held = Vec::new();
+    loop {
+        match reader(address).await {
+            Ok(client) => held.push(client),
+            Err(refusal) => return (held, refusal),
+        }
+        assert!(held.len() < 500, "no reader is refused");
+    }
+}
+
+async fn cluster(tls: bool, readers_max: usize) -> DevCluster {
+    let args = vec![("journal", format!("--readers-max={readers_max}"))];
+    DevCluster::start(Options {
+        tls,
+        replicas: 0,
+        args,
+        ..Options::default()
+    })
+    .await
+}
+
+/// Fills the first node's lobby with silent connections. Then a write needs new connections to that node.
+async fn assert_writes_after_restarts(cluster: &DevCluster) {
+    cluster.dev("stop", "journal-3").await;
+    let _strangers = open(LOCAL, &cluster.component("journal-1").address, LOBBY_MAX + 1).await;
+    for name in ["journal-2", "proxy-1"] {
+        cluster.restarted(name, cluster.kill(name)).await;
+    }
+    eventually("a write", SOON, || async {
+        let mut client = try_connect(cluster.port("proxy-1")).await?;
+        redis::cmd("SET").arg("k").arg("v").exec_async(&mut client).await
+    })
+    .await;
+    assert!(cluster.log("journal-1").contains("waiting to be admitted"));
+}
+
+#[tokio::test]
+async fn a_node_limits_readers_and_their_rate() {
+    let node = Service::start("redoubt-journal", "--readers-max 20").await;
+    let (held, refusal) = fill(&node.listen).await;
+    assert_eq!(
+        (held.len(), refusal.code()),
+        (20, Code::ResourceExhausted),
+        "{refusal}"
+    );
+    logs(&node.program, "the role reader is reached: 20 connections").await;
+    drop(held);
+    eventually("room for a reader", SOON, || reader(&node.listen)).await;
+
+    let node = Service::start("redoubt-journal", "--connection-rate-max 2").await;
+    let (_held, refusal) = fill(&node.listen).await;
+    assert!(
+        refusal
+            .message()
+            .contains("more than 2 new connections per second"),
+        "{refusal}"
+    );
+    eventually("the next second", SOON, || reader(&node.listen)).await;
+}
+
+#[tokio::test]
+async fn without_tls_a_full_node_admits_peers_and_the_writer() {
+    let cluster = cluster(false, 20).await;
+    let (_held, refusal) = fill(&cluster.component("journal-1").address).await;
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+    assert_writes_after_restarts(&cluster).await;
+}
+
+#[tokio::test]
+async fn with_tls_a_cluster_works_with_no_room_for_any_reader() {
+    let cluster = cluster(true, 0).await;
+    let dir = cluster.dir.join("tls");
+    certs(&dir, "--reader reports").await;
+    let line = format!("status --endpoints {}", cluster.endpoints().join(","));
+    let status = Program::start_in(
+        &certificate(&dir, "reports").variables(),
+        "redoubt",
+        &words(&line),
+        &dir.join("log"),
+    );
+    logs(&status, "the limit for the role reader is reached").await;
+    assert_writes_after_restarts(&cluster).await;
+}

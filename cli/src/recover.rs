@@ -256,8 +256,11 @@ async fn is_there(env: &Env, id: NodeId, address: &str) -> bool {
 /// Whether the nodes of these directories could elect a leader of the old cluster.
 fn is_majority(survivors: &[Survivor]) -> bool {
     let voters = || survivors[0].members.iter().filter(|(.., votes)| *votes);
-    let left = voters().filter(|(id, ..)| survivors.iter().any(|s| s.node == *id));
-    2 * left.count() > voters().count()
+    // A directory that was cut off on its way to a new cluster no longer votes with the others.
+    survivors.iter().any(|one| {
+        let is_left = |id| survivors.iter().any(|s| s.node == id && s.cluster == one.cluster);
+        2 * voters().filter(|(id, ..)| is_left(*id)).count() > voters().count()
+    })
 }
 
 /// Refuses a log of which a part can't be read: what lies behind that part would be lost too, and others that are left may have it.

@@ -16,6 +16,8 @@ use tonic::{Code, Streaming};
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// The longest pause while no node tells of the writer. A cell can't pass clients on meanwhile.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// How often a watch looks whether the leader has changed.
+const LEADER_EVERY: Duration = Duration::from_millis(200);
 
 /// Follows the journal's writer. While no node can tell, it tries for ever.
 pub struct WriterWatch {
@@ -106,6 +108,16 @@ impl Client {
     }
 }
 
+/// Waits until the client hears of a new leader that is not `node`.
+async fn another_leads(client: &Client, node: usize) {
+    let inner = &client.inner;
+    let before = inner.nodes.configured_leader();
+    let is_news = |leader| leader != node && Some(leader) != before;
+    while !inner.nodes.configured_leader().is_some_and(is_news) {
+        inner.env.sleep(LEADER_EVERY).await;
+    }
+}
+
 impl WriterWatch {
     /// The writer, whenever there is news of it, and every second or so as a sign of life. Cancel-safe.
     pub async fn next(&mut self) -> Writer {
@@ -124,17 +136,21 @@ impl WriterWatch {
                 continue;
             };
             let node = *node;
-            let message = self
-                .client
-                .inner
-                .env
-                .timeout(TAIL_SILENCE_MAX, stream.message())
-                .await;
+            let message = tokio::select! {
+                biased;
+                message = self.client.inner.env.timeout(TAIL_SILENCE_MAX, stream.message()) => message,
+                // A leader that hangs says nothing, not even that it was replaced.
+                () = another_leads(&self.client, node) => {
+                    self.stream = None;
+                    continue;
+                }
+            };
             let why = match message {
                 Ok(Ok(Some(v1::WatchWriterResponse { event: Some(event) }))) => match event {
                     v1::watch_writer_response::Event::Writer(writer) => match convert::writer(&writer) {
                         Ok(writer) => {
                             self.health.answered(node);
+                            self.hunt = self.client.inner.nodes.hunt(Want::Leader);
                             return writer;
                         }
                         Err(why) => why.to_string(),

@@ -5,7 +5,7 @@
 
 use crate::append::WriterState;
 use redoubt_proto::v1;
-use redoubt_types::{BootTime, Epoch, HolderId, WallTime};
+use redoubt_types::{BootTime, Epoch, HolderId, Offset, WallTime};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +16,8 @@ const CELLS_MAX: usize = 64;
 const FRESH: Duration = Duration::from_secs(2);
 /// Age at which a cell is forgotten.
 const FORGOTTEN: Duration = Duration::from_secs(60);
+/// How long the cell that is to take over may take to catch up. The writer serves meanwhile.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover keeps others from taking the lease.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 /// How long a cell that is nearer to the tail may leave a free lease before others get it.
@@ -33,11 +35,28 @@ struct HandOver {
 #[derive(Default)]
 struct Board {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
+    /// A handover that begins once the next cell's server holds this offset. Writes would stop for as long as a stalled replay takes.
+    catching_up: Option<(HandOver, Offset)>,
     hand_over: Option<HandOver>,
     /// The epoch whose lease was found to be free, and when first.
     free: Option<(Epoch, BootTime)>,
     /// The newest epoch whose holder said that it had ended to serve, and when that was by its wall clock.
     ended: Option<(Epoch, WallTime)>,
+}
+
+impl Board {
+    /// Begins the handover that waits, if its cell has caught up in time.
+    fn begin_hand_over(&mut self, now: BootTime) {
+        let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
+            let next = self.cells.get(&planned.to.get());
+            now < planned.until
+                && next.is_some_and(|(cell, _)| cell.unfit.is_empty() && cell.offset >= tail.get())
+        };
+        if let Some((planned, _)) = self.catching_up.take_if(caught_up) {
+            let until = now.plus(HAND_OVER_MAX);
+            self.hand_over = Some(HandOver { until, ..planned });
+        }
+    }
 }
 
 /// The cells.
@@ -58,6 +77,7 @@ impl Cells {
             .cells
             .retain(|_, (old, at)| now.since(*at) < FORGOTTEN && !is_it(old));
         board.cells.insert(cell.holder, (cell, now));
+        board.begin_hand_over(now);
         if board.cells.len() > CELLS_MAX
             && let Some(oldest) = board
                 .cells
@@ -78,13 +98,14 @@ impl Cells {
         self.board().cells.values().map(status).collect()
     }
 
-    /// Has the writer of `epoch`, `from`, hand over to the cell called `to`, or to the one that is nearest to the tail.
+    /// Has the writer of `epoch`, `from`, hand over to the cell called `to`, or to the one that is nearest to the tail, as soon as
+    /// that cell's server has reached `tail`.
     ///
     /// # Errors
     /// A sentence: why no cell can take over.
     pub(super) fn plan(
         &self,
-        (epoch, from): (Epoch, HolderId),
+        (epoch, from, tail): (Epoch, HolderId, Offset),
         to: Option<&str>,
         now: BootTime,
     ) -> Result<v1::Cell, String> {
@@ -116,11 +137,9 @@ impl Cells {
         };
         let chosen = chosen.clone();
         let to = HolderId::new(chosen.holder).ok_or("the cell has no identity")?;
-        board.hand_over = Some(HandOver {
-            epoch,
-            to,
-            until: now.plus(HAND_OVER_MAX),
-        });
+        let until = now.plus(CATCH_UP_MAX);
+        board.catching_up = Some((HandOver { epoch, to, until }, tail));
+        board.begin_hand_over(now);
         Ok(chosen)
     }
 
@@ -218,7 +237,7 @@ mod tests {
     #[test]
     fn a_handover_goes_to_whom_a_person_names_and_else_to_the_nearest() {
         let cells = Cells::default();
-        let now = (Epoch::FIRST, id(1));
+        let now = (Epoch::FIRST, id(1), Offset::new(50));
         assert!(
             cells
                 .plan(now, None, at(0))
@@ -241,6 +260,22 @@ mod tests {
         // Whoever was named may have died.
         assert!(!cells.hands_over(Epoch::FIRST, at(6000)));
         assert_eq!(cells.yields(id(1), &writer(Epoch::FIRST), at(6000)), None);
+    }
+
+    #[test]
+    fn a_writer_serves_until_the_next_cell_has_caught_up() {
+        for (caught_up_at, begins) in [(3_000, true), (11_000, false)] {
+            let cells = Cells::default();
+            cells.put(cell(2, 50, ""), at(0));
+            cells
+                .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
+                .unwrap();
+            cells.put(cell(2, 89, ""), at(500));
+            assert!(!cells.hands_over(Epoch::FIRST, at(500)));
+            assert_eq!(cells.yields(id(3), &writer(Epoch::FIRST), at(500)), None);
+            cells.put(cell(2, 90, ""), at(caught_up_at));
+            assert_eq!(cells.hands_over(Epoch::FIRST, at(caught_up_at + 4_000)), begins);
+        }
     }
 
     #[test]

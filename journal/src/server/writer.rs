@@ -163,7 +163,7 @@ impl JournalService {
             return Err(invalid(InvalidField::new("to", why)));
         }
         let planned = self.cells.plan(
-            (writer.epoch, writer.holder),
+            (writer.epoch, writer.holder, state.admission.position().tail),
             r.to.as_deref(),
             self.node.env().now(),
         );

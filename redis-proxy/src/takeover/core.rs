@@ -5,7 +5,7 @@
 //! REPLICAOF NO ONE, capture with overlap, record the lineage, serve; or resume a live master; or demote it;
 //! or refuse what is not ours. Exactly one action is out at a time, and every event is the answer to it, but
 //! for [`Event::Fenced`], which may come at any time while an epoch is held. Knows no socket, no journal and
-//! no clock. Its rules are those of DESIGN.md's model.
+//! no clock. Its rules are those of docs/protocol.md.
 //!
 //! No two steps may be swapped:
 //! - the session record before REPLICAOF NO ONE: else a proxy that dies between the two leaves a master that
@@ -508,7 +508,8 @@ impl Takeover {
     }
 
     fn ended(&mut self, run_id: RunId, reason: EndReason, served: Duration) -> Action {
-        if served >= SESSION_GOOD {
+        // A handover is no failure, however short the session was.
+        if served >= SESSION_GOOD || reason == EndReason::Shutdown {
             self.failures = 0;
         }
         if matches!(reason, EndReason::CaptureLost(_) | EndReason::BadStream(_)) {

@@ -65,6 +65,7 @@ mod released;
 mod reload;
 mod restore;
 mod restore_into_use;
+mod returning_cell;
 mod same_as_redis;
 mod secrets;
 mod security;

@@ -26,7 +26,6 @@ use redoubt_client::{
 };
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, Task};
-use redoubt_resp::info::Flavor;
 use redoubt_types::limits::{LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY};
 use redoubt_types::{Base, BaseName, Chain, Db, HolderId, Lineage, Offset, ReplId};
 use snapshot::Snapshot;
@@ -293,12 +292,7 @@ impl Adopter<'_> {
     async fn begin(&self, server: &mut Server, grant: &Grant) -> Result<(Follower, Chain), AdoptError> {
         let said = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
         let info = &self.look.server;
-        // What a Valkey writes depends on the version of who asks.
-        let version = (info.flavor == Flavor::Valkey).then(|| {
-            let (major, minor, patch) = info.version;
-            format!("{major}.{minor}.{patch}")
-        });
-        let ask = || Snapshot::ask(self.env, &self.adoption.upstream, info.run_id, version.clone());
+        let ask = || Snapshot::ask(self.env, &self.adoption.upstream, info.run_id);
         let mut snapshot = ask().await?;
         if snapshot.at == Offset::ZERO {
             // It never had a replica: only now does it count, and offset 0 is where nothing was written yet.

@@ -10,7 +10,7 @@ use redoubt_env::Env;
 use redoubt_env::files::Mode;
 use redoubt_env::net::Conn;
 use redoubt_rdb::{Summary, Transfer};
-use redoubt_resp::info::parse_server;
+use redoubt_resp::info::{Flavor, parse_server};
 use redoubt_resp::psync::{HandshakeOutcome, ReplicaHandshake, ReplicaIdentity};
 use redoubt_types::{Offset, ReplId, RunId};
 use std::io::IoSlice;
@@ -41,13 +41,8 @@ fn failed(what: impl std::fmt::Display) -> AdoptError {
 }
 
 impl Snapshot {
-    /// Asks the process `run_id` for its dataset. `version` is announced: what a Valkey writes depends on who asks (H24).
-    pub(crate) async fn ask(
-        env: &Env,
-        upstream: &Upstream,
-        run_id: RunId,
-        version: Option<String>,
-    ) -> Result<Self, AdoptError> {
+    /// Asks the process `run_id` for its dataset.
+    pub(crate) async fn ask(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<Self, AdoptError> {
         let mut control = Control::connect(env, upstream, SILENCE_MAX)
             .await
             .map_err(failed)?;
@@ -71,6 +66,9 @@ impl Snapshot {
             replid: ReplId::from_random(env.random_bytes()),
             at: Offset::ZERO,
         };
+        // What a Valkey writes depends on the version of who asks (H24).
+        let (major, minor, patch) = server.version;
+        let version = (server.flavor == Flavor::Valkey).then(|| format!("{major}.{minor}.{patch}"));
         let asking = snapshot.shake_hands(version);
         (snapshot.replid, snapshot.at) = env.timeout(ANSWER_DEADLINE, asking).await.map_err(failed)??;
         Ok(snapshot)

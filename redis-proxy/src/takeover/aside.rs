@@ -11,11 +11,15 @@ use crate::upstream::Upstream;
 use bytes::BytesMut;
 use redoubt_client::Client;
 use redoubt_env::Env;
+use redoubt_env::files::Mode;
 use redoubt_resp::stream::commands;
 use redoubt_types::Offset;
 use redoubt_types::limits::RPC_DEADLINE;
+use std::error::Error;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// What is looked at, instead of being kept unseen: a few commands. More has hardly been written by a master itself.
 const LOOKED_AT_MAX: u64 = 64 * 1024;
@@ -54,14 +58,31 @@ impl Former<'_> {
         }
         let name = format!("aside-{offset}-{}.rdb", &run_id.to_string()[..8]);
         let path = dir.join(name);
-        let asked = Snapshot::ask(self.env, self.upstream, run_id, None).await;
-        let written = asked.map_err(|e| e.to_string())?.write_to(&path, |_| {}).await;
-        if written.is_err() {
-            // What is half of it is nothing.
-            let _ = self.env.files().remove(&path);
+        // Only this name is ever removed: an earlier attempt may have left a whole file at `path`.
+        let part = path.with_extension("part");
+        let _absent = self.env.files().remove(&part);
+        if let Err(error) = self.save(&part, &path, dir).await {
+            let _absent = self.env.files().remove(&part);
+            return Err(error.to_string());
         }
-        written.map_err(|e| e.to_string())?;
         Ok(Some((path, own)))
+    }
+
+    /// Writes the dataset to `part`, and makes it durable as `path`. Both lie in `dir`.
+    async fn save(&self, part: &Path, path: &Path, dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let snapshot = Snapshot::ask(self.env, self.upstream, self.look.server.run_id).await?;
+        snapshot.write_to(part, |_| {}).await?;
+        let files = Arc::clone(self.env.files());
+        let [part, path, dir] = [part, path, dir].map(Path::to_owned);
+        let sync = move || {
+            files.open(&part, Mode::Write)?.sync_data()?;
+            files.rename(&part, &path)?;
+            files.sync_dir(&dir)
+        };
+        // On a thread of its own: this cell passes clients on meanwhile.
+        let (done, synced) = oneshot::channel();
+        self.env.spawn_thread("aside", move || drop(done.send(sync())))?;
+        Ok(synced.await??)
     }
 
     /// Whether the last `own` bytes of its stream are what a master writes by itself. `false` if they can't be had.

@@ -19,6 +19,8 @@ use std::time::Duration;
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
 /// How often a step that a test holds looks whether it may go on.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
+/// How often saving a former master's dataset is tried. After that it is given up: a full disk must not leave a cluster without a standby.
+const ASIDE_ATTEMPTS: u32 = 3;
 
 /// Hands for the core: the server, the journal, and the capture link on its way to a session.
 pub(super) struct Performer {
@@ -33,6 +35,8 @@ pub(super) struct Performer {
     reached_at: String,
     server: Server,
     aside_dir: PathBuf,
+    /// Attempts in a row to save a dataset there that failed.
+    aside_failures: u32,
     link: Option<Link>,
 }
 
@@ -55,6 +59,7 @@ impl Performer {
             reached_at: reached_at.unwrap_or_default(),
             server: Server::new(env.clone(), upstream.clone(), &config.replay),
             upstream,
+            aside_failures: 0,
             link: None,
             env,
         }
@@ -115,10 +120,10 @@ impl Performer {
                 }
                 recorded(self.client.record_lineage(&step, JOURNAL_DEADLINE).await)
             }
-            Action::Demote(run_id) => {
-                self.keep_aside(run_id).await;
-                done(self.server.demote(run_id).await)
-            }
+            Action::Demote(run_id) => match self.keep_aside(run_id).await {
+                Ok(()) => done(self.server.demote(run_id).await),
+                Err(why) => Event::Failed(why),
+            },
             Action::Release(epoch) => {
                 recorded(self.client.release(epoch, self.holder, JOURNAL_DEADLINE).await)
             }
@@ -135,12 +140,13 @@ impl Performer {
     }
 
     /// Keeps what a master holds that the journal does not have: it is about to be overwritten.
-    async fn keep_aside(&mut self, run_id: RunId) {
-        let Ok(look) = self.server.look().await else {
-            return;
-        };
+    ///
+    /// # Errors
+    /// Why the server must not be demoted yet.
+    async fn keep_aside(&mut self, run_id: RunId) -> Result<(), String> {
+        let look = self.server.look().await.map_err(|e| e.to_string())?;
         if !look.is_master() || look.server.run_id != run_id {
-            return;
+            return Ok(());
         }
         let former = Former {
             env: &self.env,
@@ -155,11 +161,17 @@ impl Performer {
                 bytes,
                 "the server had written what the journal does not have: its dataset is kept there, and the server is fed"
             ),
+            Err(why) if self.aside_failures + 1 < ASIDE_ATTEMPTS => {
+                self.aside_failures += 1;
+                return Err(format!("the former master's dataset is not kept yet: {why}"));
+            }
             Err(why) => tracing::error!(
                 "what the server had written and the journal does not have is lost, since it can't be kept in {}: {why}",
                 self.aside_dir.display()
             ),
         }
+        self.aside_failures = 0;
+        Ok(())
     }
 
     /// Attaches as the master's replica, and compares the overlap before a byte of it is used.

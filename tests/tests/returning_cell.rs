@@ -1,0 +1,60 @@
+//! A former master's writes that the journal never had are saved before the server is fed again.
+
+use redoubt_tests::{DevCluster, Options, Server, connect, eventually, stock, wait_equal};
+use std::future::ready;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(60);
+const KEPT: &str = "its dataset is kept there";
+
+async fn run(port: u16, line: &str) -> redis::Value {
+    let mut command = redis::Cmd::new();
+    command.arg(line.split(' ').collect::<Vec<_>>());
+    command.query_async(&mut connect(port).await).await.unwrap()
+}
+
+#[tokio::test]
+async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fails() {
+    // This server writes a field's time to live only for a replica that names its version.
+    let valkey = stock("valkey-9.1.2");
+    let cluster = DevCluster::start(Options {
+        cells: 2,
+        replicas: 0,
+        server: Some(valkey.clone()),
+        ..Options::default()
+    })
+    .await;
+    run(cluster.port("proxy-1"), "SET acknowledged 1").await;
+    let proxy = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
+    let other = if proxy == "proxy-1" { "proxy-2" } else { "proxy-1" };
+    let server_of = |proxy: &str| cluster.port(&proxy.replace("proxy", "master"));
+    let former = server_of(&proxy);
+    cluster.dev("stop", &proxy).await;
+    run(cluster.port(other), "SET later 1").await;
+    run(former, "HSETEX unacknowledged EX 3600 FIELDS 1 field value").await;
+
+    run(former, "ACL SETUSER default -replicaof").await;
+    cluster.dev("start", &proxy).await;
+    let log = eventually("a second attempt", SOON, || {
+        let log = cluster.log(&proxy);
+        ready(if log.matches(KEPT).count() >= 2 {
+            Ok(log)
+        } else {
+            Err(log)
+        })
+    })
+    .await;
+    assert!(!log.contains("is lost") && !log.contains("not kept"), "{log}");
+    run(former, "ACL SETUSER default +replicaof").await;
+    wait_equal(&mut connect(server_of(other)).await, &mut connect(former).await).await;
+    assert_eq!(run(former, "EXISTS unacknowledged").await, redis::Value::Int(0));
+
+    let said = log.lines().find(|line| line.contains(KEPT)).unwrap();
+    let path = said.split(' ').find_map(|word| word.strip_prefix("path="));
+    let path = cluster.dir.join(&proxy).join(path.unwrap());
+    let dir = path.parent().unwrap().to_str().unwrap();
+    let name = path.file_name().unwrap().to_str().unwrap();
+    let saved = Server::start_program(&valkey, &["--dir", dir, "--dbfilename", name]).await;
+    let both = run(saved.port, "EXISTS acknowledged unacknowledged").await;
+    assert_eq!(both, redis::Value::Int(2));
+}

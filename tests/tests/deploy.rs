@@ -95,6 +95,15 @@ async fn write_and_compact(site: &Site, page: &mut Page) {
         status["base"]["keys"] == 1
     })
     .await;
+    for cell in ["a", "b"] {
+        let info = site.host(cell).run("redis-cli -p 7201 info");
+        let gave_its_data = !info.contains("sync_full:0");
+        assert_eq!(
+            gave_its_data,
+            info.contains("role:slave"),
+            "only the standby forks: {info}"
+        );
+    }
 }
 
 async fn back_up(site: &Site, page: &mut Page) {

@@ -2,6 +2,7 @@
 
 use super::answer::{invalid, not_proposed, refusal, refused};
 use super::journal::check;
+use super::replicas::ReplicaBoard;
 use crate::append::{Adopt, NewBase, Verdict};
 use crate::base::{Folding, Incoming, Offer, PutError, ReadBaseError};
 use crate::raft::{BaseCommand, Node};
@@ -220,7 +221,11 @@ pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), 
 }
 
 /// Hears of a replay that could fold, or does.
-pub(super) async fn offer(node: &Node, r: v1::OfferFoldRequest) -> Result<bool, v1::Refusal> {
+pub(super) async fn offer(
+    node: &Node,
+    board: &ReplicaBoard,
+    r: v1::OfferFoldRequest,
+) -> Result<bool, v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
     let short = |text: &str| text.len() <= TEXT_BYTES_MAX;
     let names = |all: &[String]| all.len() <= DIFFERING_MAX && all.iter().all(|name| short(name));
@@ -237,10 +242,16 @@ pub(super) async fn offer(node: &Node, r: v1::OfferFoldRequest) -> Result<bool, 
         v1::FoldState::Done => Folding::Done,
         v1::FoldState::Idle | v1::FoldState::Unspecified => Folding::Idle,
     };
+    // A replay without a replica compares with another replay's. Where those listen on loopback, the address would lead the serving cell's
+    // replay to its own master. So it comes last.
+    let load = match r.load {
+        0 if board.has_one_on_loopback(node.env()) => u32::MAX,
+        load => load,
+    };
     let offer = Offer {
         replay: r.replay,
         holder: holder("holder", r.holder).map_err(invalid)?,
-        load: r.load,
+        load,
         folding,
         differing: r.differing,
     };

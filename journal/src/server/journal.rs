@@ -574,7 +574,7 @@ impl Journal for JournalService {
         request: Request<v1::OfferFoldRequest>,
     ) -> Result<Response<v1::OfferFoldResponse>, Status> {
         use v1::offer_fold_response::Outcome;
-        let outcome = match base::offer(&self.node, request.into_inner()).await {
+        let outcome = match base::offer(&self.node, &self.board, request.into_inner()).await {
             Ok(yours) => Outcome::Yours(yours),
             Err(refused) => Outcome::Refused(refused),
         };

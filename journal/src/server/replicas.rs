@@ -2,6 +2,7 @@
 
 use crate::base::Turns;
 use redoubt_env::Env;
+use redoubt_env::net::{host_of, is_loopback};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,12 @@ impl ReplicaBoard {
         {
             board.remove(&oldest);
         }
+    }
+
+    /// Whether some replica can be reached only from its own host.
+    pub(super) fn has_one_on_loopback(&self, env: &Env) -> bool {
+        let mut reports = self.fresh(env).into_iter().filter_map(|status| status.report);
+        reports.any(|replica| is_loopback(host_of(&replica.address)))
     }
 
     pub(super) fn fresh(&self, env: &Env) -> Vec<v1::ReplicaStatus> {

@@ -238,3 +238,18 @@ async fn a_replay_warns_if_other_hosts_can_read_without_a_certificate() {
     let replay = Program::start("redoubt-replay", &words(&line), &dir.path().join("log"));
     logs(&replay, WARNING).await;
 }
+
+#[tokio::test]
+async fn a_key_without_line_breaks_is_not_quoted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cert, key) = Authority::new(dir.path(), "ca").sign("admin");
+    let nobody = free_address();
+    let line =
+        format!("status --endpoints {nobody} --cluster-ca {cert} --cluster-cert {cert} --cluster-key {key}");
+    for end in ["", " -----END PRIVATE KEY-----"] {
+        fs::write(&key, format!("-----BEGIN PRIVATE KEY----- {SECRET}{end}")).unwrap();
+        let (_, said) = run("redoubt", &words(&line), &[]).await;
+        assert!(said.contains(&key), "{said}");
+        assert_clean("a bad key", &said);
+    }
+}

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tokio_rustls::rustls::crypto::ring::default_provider;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -360,14 +360,14 @@ type CertsAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn identity(files: &dyn Files, from: &Identity) -> io::Result<CertsAndKey> {
     let key = read(files, &from.key)?;
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|e| of(&from.key, e))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|e| bad_pem(&from.key, &e))?;
     Ok((certificates(files, &from.cert)?, key))
 }
 
 fn certificates(files: &dyn Files, path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     let text = read(files, path)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    match all.map_err(|e| of(path, e))? {
+    match all.map_err(|e| bad_pem(path, &e))? {
         none if none.is_empty() => Err(of(path, "there is no certificate in it")),
         all => Ok(all),
     }
@@ -383,6 +383,15 @@ fn roots(files: &dyn Files, path: &Path) -> io::Result<RootCertStore> {
 
 fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     read_small(files, path, PEM_BYTES_MAX).map_err(|e| of(path, e))
+}
+
+/// The library quotes a bad line, which is the whole key if the file has lost its line breaks.
+fn bad_pem(path: &Path, error: &pem::Error) -> io::Error {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => of(path, "missing section end marker"),
+        pem::Error::IllegalSectionStart { .. } => of(path, "illegal section start"),
+        other => of(path, other),
+    }
 }
 
 fn of(path: &Path, error: impl ToString) -> io::Error {

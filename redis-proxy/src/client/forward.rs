@@ -66,7 +66,9 @@ pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewher
     let mut known = common.whereabouts.clone();
     let reached = tokio::select! {
         biased;
-        reached = reach(common, &arrival.peer, to) => reached,
+        reached = reach(common, &arrival.peer, to) => reached.inspect_err(|error| {
+            common.log.warn(format!("clients can't be passed on to {} at {}: {error}", to.cell, to.address));
+        }),
         () = moved(&mut known, to) => Err(io::Error::other("another cell serves by now")),
         () = super::asked_to_drain(common) => return Passed::On,
     };

@@ -103,6 +103,8 @@ struct Common {
     door: watch::Sender<Option<mpsc::Sender<Arrival>>>,
     /// Places for connections that clients who share have of their own.
     own: Arc<Semaphore>,
+    /// For warnings that every client may cause.
+    log: PacedLog,
     env: Env,
 }
 
@@ -155,13 +157,13 @@ pub async fn serve(
         marker_prefix,
         door: watch::Sender::new(None),
         own: Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS))),
+        log: PacedLog::new(&env),
         env: env.clone(),
     });
     let _keeper = options
         .shared
         .then(|| env.spawn(keep_worker(Arc::clone(&common))));
     let mut clients: FuturesUnordered<Task<()>> = FuturesUnordered::new();
-    let refusals = PacedLog::new(&env);
     let mut stops = pin!(asked_to_drain(&common));
     loop {
         tokio::select! {
@@ -176,7 +178,7 @@ pub async fn serve(
                         clients.push(env.spawn(serve_one(Arc::clone(&common), arrival)));
                     }
                     None => {
-                        refusals.warn(format!("a client was refused: {} are connected (--clients-max)", places.taken()));
+                        common.log.warn(format!("a client was refused: {} are connected (--clients-max)", places.taken()));
                         turn_away(&env, conn, TOO_MANY).await;
                     }
                 }

@@ -97,8 +97,17 @@ impl Given {
         for arg in &without_effect {
             command = without_variable(command, &self.path, arg.get_id());
         }
-        given.extend(variables);
         let mut added = Vec::new();
+        // clap checks a global flag's variable above the subcommand too, where it misses the flags and keys that complete it.
+        let is_inherited =
+            |arg: &&&Arg| !self.path.is_empty() && arg.is_global_set() && arg.get_action().takes_values();
+        for arg in variables.iter().filter(is_inherited) {
+            if let (Some(long), Some(value)) = (arg.get_long(), variable(arg)) {
+                command = without_variable(command, &self.path, arg.get_id());
+                added.push(OsString::from_iter([format!("--{long}=").into(), value]));
+            }
+        }
+        given.extend(variables);
         for arg in self.command.get_arguments() {
             let Some(entry) = program.key(arg).and_then(|_| entry_for(arg, program, file)) else {
                 continue;

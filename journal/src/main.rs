@@ -34,7 +34,7 @@ struct Args {
     #[arg(long, value_name = "HOST:PORT", env = "REDOUBT_METRICS")]
     metrics: Option<String>,
     /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
-    #[arg(long, value_name = "FILE", requires = "metrics")]
+    #[arg(long, value_name = "FILE")]
     metrics_token_file: Option<PathBuf>,
     /// Maximum new connections per second from one host, on each port.
     #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]

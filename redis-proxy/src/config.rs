@@ -130,7 +130,7 @@ pub struct Config {
     pub metrics: Option<String>,
 
     /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN). Health checks need no token.
-    #[arg(long, value_name = "FILE", requires = "metrics")]
+    #[arg(long, value_name = "FILE")]
     pub metrics_token_file: Option<PathBuf>,
 
     /// Address for clients that find their master through Sentinel. They are directed to the serving cell.

@@ -191,3 +191,20 @@ async fn a_bad_file_starts_nothing_and_each_program_checks_what_is_its_own() {
         "{said}"
     );
 }
+
+#[tokio::test]
+async fn a_file_and_variables_complete_each_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "endpoints = ['127.0.0.1:1']\ncluster-ca = 'missing-ca.pem'\nmetrics-token-file = 'token'\n";
+    let file = written(&dir, text);
+    let variables = [
+        ("REDOUBT_CONFIG", &*file),
+        ("REDOUBT_CLUSTER_CERT", "cert.pem"),
+        ("REDOUBT_CLUSTER_KEY", "key.pem"),
+    ];
+    let (_, said) = run("redoubt", &["status"], &variables).await;
+    assert!(said.contains("missing-ca.pem: No such file"), "{said}");
+    // A shared token is no mistake for a service without metrics.
+    let (code, said) = run("redoubt-proxy", &["--check-config"], &variables).await;
+    assert_eq!(code, 0, "{said}");
+}

@@ -1,6 +1,6 @@
 //! The seams between Redoubt and the machine: clocks, randomness, tasks, files and network.
 //!
-//! One [`Env`] is passed to every program's `run(config, env)`. Nothing outside this crate reads a clock,
+//! One [`Env`] is passed to every program's `run(config, env)`. No service reads a clock,
 //! sleeps, spawns, opens a file or a socket by itself (clippy's `disallowed-methods` keeps it so), so that a
 //! whole cluster can run in one process with time, network and disk driven by a seed.
 #![allow(

@@ -1,6 +1,5 @@
 //! The wire of Redoubt: `redoubt.v1`, generated from the .proto files beside this crate, and the conversions
-//! between its messages and the nouns of `redoubt_types`. Nothing past a server's or client's edge uses
-//! a generated type.
+//! between its messages and the nouns of `redoubt_types`.
 
 /// Messages and services of `redoubt.v1`.
 #[allow(

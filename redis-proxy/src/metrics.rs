@@ -1,4 +1,4 @@
-//! What monitoring reads of a proxy (docs/operations.md lists it).
+//! What monitoring reads of a proxy (docs/metrics.md lists it).
 
 use crate::client::places::Places;
 use crate::session::Session;

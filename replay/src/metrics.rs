@@ -1,4 +1,4 @@
-//! What monitoring reads of a replay: its replicas and its folds (docs/operations.md lists them). In client mode the target is its
+//! What monitoring reads of a replay: its replicas and its folds (docs/metrics.md lists them). In client mode the target is its
 //! only replica.
 
 use crate::config::METRICS_DESCRIBE_DEADLINE;

@@ -1,4 +1,4 @@
-//! What monitoring reads of a node: what `redoubt status` tells of it, as numbers (docs/operations.md lists them).
+//! What monitoring reads of a node: what `redoubt status` tells of it, as numbers (docs/metrics.md lists them).
 //!
 //! A node is closed and opened again when its disk is to be repaired, and monitoring goes on: it is told of whichever life there is.
 

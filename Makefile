@@ -84,9 +84,10 @@ down:
 	@if [ -x $(TARGET)/release/redoubt ]; then $(TARGET)/release/redoubt dev down --dir $(DIR); fi
 
 # By nextest, which knows how many may run at once (.config/nextest.toml). A failed test's backtrace would push the logs of its
-# cluster out of what is kept of the output, and they say more.
+# cluster out of what is kept of the output, and they say more. Programs and tests are built together: apart, their dependencies
+# would have other features, and most crates would be compiled twice.
 test: servers networks versions clients debian schemas nextest
-	$(CARGO) build --workspace --bins $(PLANTED)
+	$(CARGO) build --workspace --bins --tests $(PLANTED)
 	PATH="$(abspath $(TOOLS))/bin:$$PATH" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" REDOUBT_CLIENTS_DIR="$(abspath $(CLIENTS))" RUST_BACKTRACE=0 \
 		$(CARGO) nextest run --workspace $(PLANTED) $(TESTS)
 
@@ -150,7 +151,7 @@ adoption: servers
 # Both build the programs of another commit, once, in $(TARGET)/releases. `make test` needs neither those nor the history.
 .PHONY: upgrade record-release
 upgrade: servers
-	$(CARGO) build --workspace --bins $(PLANTED)
+	$(CARGO) build --workspace --bins --test promises $(PLANTED)
 	release=$$(CARGO="$(CARGO)" tests/released/build $(FROM) $(TARGET)/releases) && \
 	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
 		$(CARGO) test --workspace $(PLANTED) --test promises -- --exact --nocapture \

@@ -68,12 +68,17 @@ pub struct Offer {
     pub replay: String,
     /// Its process.
     pub holder: HolderId,
-    /// Replicas that it feeds.
+    /// Replicas that it feeds, or [`Offer::LAST_RESORT`].
     pub load: u32,
     /// How it is.
     pub folding: Folding,
     /// Live replicas that it found to differ from the journal and that others feed. Told once.
     pub differing: Vec<String>,
+}
+
+impl Offer {
+    /// The load of a replay that gets the turn only if no other has offered for a while.
+    pub const LAST_RESORT: u32 = u32::MAX;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +95,8 @@ pub struct Turns {
     offers: BTreeMap<HolderId, (Offer, BootTime)>,
     listens_since: Option<BootTime>,
     wanted: bool,
+    /// Since when a turn is waiting to be given.
+    open_since: Option<BootTime>,
     turn: Option<Turn>,
     failures: u32,
     not_before: Option<BootTime>,
@@ -126,8 +133,10 @@ impl Turns {
             }
         }
         self.settle(&offer, now);
-        let may_begin = (self.wanted || due)
-            && self.turn.is_none()
+        let is_open = (self.wanted || due) && self.turn.is_none();
+        self.open_since = is_open.then(|| self.open_since.unwrap_or(now));
+        let has_waited = |open_since| offer.load != Offer::LAST_RESORT || now.since(open_since) >= FRESH;
+        let may_begin = self.open_since.is_some_and(has_waited)
             && offer.folding == Folding::Idle
             && now.since(since) >= LISTEN
             && self.not_before.is_none_or(|at| now >= at);
@@ -259,6 +268,16 @@ mod tests {
 
     fn folding(n: u64) -> Offer {
         offer(n, 0, Folding::Folding("10 %".into()))
+    }
+
+    #[test]
+    fn the_last_resort_waits_for_another_replay_but_not_for_ever() {
+        let mut turns = Turns::default();
+        assert!(!turns.hear(idle(1, Offer::LAST_RESORT), false, at(0)));
+        assert!(!turns.hear(idle(1, Offer::LAST_RESORT), true, at(10)));
+        assert!(!turns.hear(idle(1, Offer::LAST_RESORT), true, at(15)));
+        assert!(turns.clone().hear(idle(2, 1), true, at(15)));
+        assert!(turns.hear(idle(1, Offer::LAST_RESORT), true, at(16)));
     }
 
     #[test]

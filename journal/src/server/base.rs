@@ -245,7 +245,7 @@ pub(super) async fn offer(
     // A replay without a replica compares with another replay's. Where those listen on loopback, the address would lead the serving cell's
     // replay to its own master. So it comes last.
     let load = match r.load {
-        0 if board.has_one_on_loopback(node.env()) => u32::MAX,
+        0 if board.has_one_on_loopback(node.env()) => Offer::LAST_RESORT,
         load => load,
     };
     let offer = Offer {

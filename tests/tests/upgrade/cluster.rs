@@ -137,6 +137,15 @@ impl Cluster {
 
     pub(super) async fn compact(&self, cli: &Version) {
         self.run(cli, &["compact", "--timeout", "2m"]).await;
+        // A replay that is stopped before it has reported its success keeps the turn, and the next compaction fails.
+        eventually("the compaction's end", SOON, || async {
+            let status = self.try_run(cli, &["status", "--output", "json"]).await?;
+            match status.contains(r#""folding""#) {
+                true => Err(status),
+                false => Ok(()),
+            }
+        })
+        .await;
     }
 
     /// Waits for a healthy cluster, then makes the standby the writer.

@@ -58,7 +58,11 @@ impl Former<'_> {
         }
         let name = format!("aside-{offset}-{}.rdb", &run_id.to_string()[..8]);
         let path = dir.join(name);
-        // Only this name is ever removed: an earlier attempt may have left a whole file at `path`.
+        if self.env.files().open(&path, Mode::Read).is_ok() {
+            // An earlier attempt has saved it, and may have ended right after the rename.
+            self.env.files().sync_dir(dir).map_err(|e| e.to_string())?;
+            return Ok(Some((path, own)));
+        }
         let part = path.with_extension("part");
         let _absent = self.env.files().remove(&part);
         if let Err(error) = self.save(&part, &path, dir).await {
@@ -70,6 +74,9 @@ impl Former<'_> {
 
     /// Writes the dataset to `part`, and makes it durable as `path`. Both lie in `dir`.
     async fn save(&self, part: &Path, path: &Path, dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+        // The server is not made to fork for a directory that can't be written.
+        self.env.files().open(part, Mode::CreateNew)?;
+        self.env.files().remove(part)?;
         let snapshot = Snapshot::ask(self.env, self.upstream, self.look.server.run_id).await?;
         snapshot.write_to(part, |_| {}).await?;
         let files = Arc::clone(self.env.files());

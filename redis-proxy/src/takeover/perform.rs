@@ -21,6 +21,8 @@ const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
 const HELD_PAUSE: Duration = Duration::from_millis(100);
 /// How often saving a former master's dataset is tried. After that it is given up: a full disk must not leave a cluster without a standby.
 const ASIDE_ATTEMPTS: u32 = 3;
+/// The pause between those attempts, so that a brief fault does not use them all up.
+const ASIDE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Hands for the core: the server, the journal, and the capture link on its way to a session.
 pub(super) struct Performer {
@@ -163,6 +165,7 @@ impl Performer {
             ),
             Err(why) if self.aside_failures + 1 < ASIDE_ATTEMPTS => {
                 self.aside_failures += 1;
+                self.env.sleep(ASIDE_PAUSE).await;
                 return Err(format!("the former master's dataset is not kept yet: {why}"));
             }
             Err(why) => tracing::error!(

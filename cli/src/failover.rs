@@ -9,7 +9,7 @@ use std::time::Duration;
 /// How long the leader may take to be found.
 const ASK_WAIT: Duration = Duration::from_secs(10);
 /// How long the change may take: a handover is over, or void, well before.
-const DONE_WAIT: Duration = Duration::from_secs(15);
+const DONE_WAIT: Duration = Duration::from_secs(25);
 /// How long a cell may take to be known that was just started, or to a leader that was just elected.
 const KNOWN_WAIT: Duration = Duration::from_secs(2);
 /// Pause between two questions.
@@ -54,7 +54,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
     };
     let writer = env.timeout(DONE_WAIT, served).await.map_err(|_| {
         Failure::unavailable(format!(
-            "{} has not taken over within {DONE_WAIT:?}: see redoubt events and its log",
+            "{} has not taken over within {DONE_WAIT:?}: see redoubt events and its log; its server may not have caught up",
             next.name
         ))
     })?;

@@ -103,6 +103,7 @@ fn redact_refusal(text: &str) -> String {
 }
 
 /// What a command line asks for.
+#[expect(clippy::large_enum_variant, reason = "there is one, at the start")]
 enum Asked<T> {
     /// To run with these settings.
     Run(T, Source),

@@ -10,6 +10,9 @@ use tokio::sync::mpsc;
 
 /// How long a node may be behind the offset that was agreed on.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
+/// How long a trim may take to name the log's new beginning, and how often a check looks for that.
+const TRIM_ENDS_WITHIN: Duration = Duration::from_secs(5);
+const TRIM_LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How often it is said at least how far the check is.
 const SAY_EVERY: Duration = Duration::from_millis(500);
 
@@ -114,8 +117,6 @@ impl Live {
 
     /// Reads the journal up to `until` as a tail does, and counts its chain.
     async fn chain(&mut self, until: Offset) -> Result<Chain, Found> {
-        let unchecked = |e: &dyn std::fmt::Display| Found::Unchecked(e.to_string());
-        let damaged = |e: &dyn std::fmt::Display| Found::Damage(e.to_string());
         let mut progress = self.node.progress();
         let reached = async { progress.wait_for(|p| p.tail >= until).await.is_ok() };
         if !matches!(self.node.env().timeout(CATCH_UP_WITHIN, reached).await, Ok(true)) {
@@ -125,7 +126,35 @@ impl Live {
             )));
         }
         // What is trimmed is a base's to vouch for.
-        let (mut at, mut chain) = self.node.begins_at();
+        loop {
+            let (from, chain) = self.node.begins_at();
+            if from > until {
+                return Err(Found::Unchecked(format!(
+                    "the log was trimmed beyond offset {until} meanwhile"
+                )));
+            }
+            match self.count(from, chain, until).await {
+                Err(Found::Unchecked(_)) if self.is_trimmed_beyond(from).await => {}
+                counted => return counted,
+            }
+        }
+    }
+
+    /// Whether a trim explains a failed read. Records go before the node's state names the new beginning, so this waits a while.
+    async fn is_trimmed_beyond(&self, from: Offset) -> bool {
+        let env = self.node.env();
+        let trimmed = async {
+            while self.node.begins_at().0 <= from {
+                env.sleep(TRIM_LOOK_EVERY).await;
+            }
+        };
+        !self.found.is_closed() && env.timeout(TRIM_ENDS_WITHIN, trimmed).await.is_ok()
+    }
+
+    /// Extends `chain` over the journal from `at` to `until`.
+    async fn count(&mut self, mut at: Offset, mut chain: Chain, until: Offset) -> Result<Chain, Found> {
+        let unchecked = |e: &dyn std::fmt::Display| Found::Unchecked(e.to_string());
+        let damaged = |e: &dyn std::fmt::Display| Found::Damage(e.to_string());
         let opened = Cursor::open(self.node.clone(), at, true).await;
         let (mut cursor, ..) = opened.map_err(|e| unchecked(&e))?;
         while at < until {

@@ -120,6 +120,14 @@ pub trait Files: Send + Sync {
     /// What the operating system says.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
+    /// Removes a directory and all that is in it; durable after [`Files::sync_dir`] of its parent. Not atomic.
+    ///
+    /// # Errors
+    /// What the operating system says; `Unsupported` where directories can't be removed.
+    fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Makes creations, renames and removals in `dir` durable.
     ///
     /// # Errors
@@ -401,6 +409,10 @@ impl Files for RealFiles {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir_all(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

@@ -30,6 +30,7 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tracing::Instrument;
 
 /// Access to the machine, cheap to clone.
 #[derive(Clone)]
@@ -119,13 +120,13 @@ impl Env {
         u64::from_le_bytes(self.random_bytes()).max(1)
     }
 
-    /// Runs `f` as a task of its own, which ends when the returned handle is dropped.
+    /// Runs `f` as a task of its own, which ends when the returned handle is dropped. It logs within the caller's span.
     pub fn spawn<F>(&self, f: F) -> Task<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        Task::new(tokio::spawn(f))
+        Task::new(tokio::spawn(f.in_current_span()))
     }
 
     /// Runs blocking work on a thread of its own: the storage thread of a journal node.

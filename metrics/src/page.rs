@@ -7,7 +7,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
-use redoubt_types::Offset;
+use redoubt_types::{JournalName, Offset};
 use std::fmt;
 use std::time::Duration;
 
@@ -128,6 +128,27 @@ impl Page {
             name: older,
             ..family
         }));
+    }
+
+    /// Labels every sample with the name of its journal. Samples of `default` have no such label.
+    #[must_use]
+    pub fn of_journal(mut self, journal: &JournalName) -> Self {
+        if !journal.is_default() {
+            for (labels, _) in self.families.iter_mut().flat_map(|family| &mut family.samples) {
+                labels.insert(0, ("journal", journal.to_string()));
+            }
+        }
+        self
+    }
+
+    /// Adds the samples of `other`, which must differ from this page's by a label.
+    pub fn merge(&mut self, other: Page) {
+        for family in other.families {
+            match self.families.iter_mut().find(|known| known.name == family.name) {
+                Some(known) => known.samples.extend(family.samples),
+                None => self.families.push(family),
+            }
+        }
     }
 
     fn family(

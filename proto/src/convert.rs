@@ -2,8 +2,8 @@
 
 use crate::v1;
 use redoubt_types::{
-    Base, BaseName, Chain, ClusterId, Db, Epoch, HolderId, Lineage, LineageStep, NodeId, Offset, ReplId,
-    RunId, WallTime,
+    Base, BaseName, Chain, ClusterId, Db, Epoch, HolderId, Lineage, LineageStep, NodeId, Offset, Quota,
+    ReplId, RunId, WallTime,
 };
 
 /// A field of a message that could not be read.
@@ -172,4 +172,21 @@ pub fn base_from(base: &v1::Base) -> Result<Base, InvalidField> {
         keys: base.keys,
         digest: u128::from_be_bytes(digest),
     })
+}
+
+/// A quota to the wire.
+pub fn quota(quota: Quota) -> v1::Quota {
+    v1::Quota {
+        disk_bytes: quota.disk_bytes,
+        bytes_per_second: quota.bytes_per_second,
+    }
+}
+
+/// A quota from the wire. An absent one sets no limit.
+pub fn quota_from(quota: Option<v1::Quota>) -> Quota {
+    let quota = quota.unwrap_or_default();
+    Quota {
+        disk_bytes: quota.disk_bytes,
+        bytes_per_second: quota.bytes_per_second,
+    }
 }

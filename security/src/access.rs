@@ -6,13 +6,15 @@ use crate::Role;
 pub fn needed(path: &str) -> Role {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
     match (service, method) {
-        ("redoubt.v1.Raft", _) => Role::Node,
+        ("redoubt.v1.Raft" | "redoubt.v1.Groups", _) => Role::Node,
         // Whoever has any role.
         ("grpc.health.v1.Health", _) => Role::Reader,
         ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
             Role::Reader
         }
-        ("redoubt.v1.Cluster", "Identify" | "Status") => Role::Reader,
+        ("redoubt.v1.Cluster", "Identify" | "Status") | ("redoubt.v1.Catalog", "ListJournals") => {
+            Role::Reader
+        }
         (
             "redoubt.v1.Journal",
             "Describe" | "Tail" | "GetBase" | "ListBases" | "WatchWriter" | "WatchEvents",
@@ -60,6 +62,11 @@ mod tests {
                 }
             }
         }
+        for method in ["CreateJournal", "DeleteJournal", "SetQuota"] {
+            assert_eq!(needed(&format!("/redoubt.v1.Catalog/{method}")), Role::Admin);
+        }
+        assert_eq!(needed("/redoubt.v1.Catalog/ListJournals"), Role::Reader);
+        assert_eq!(needed("/redoubt.v1.Groups/Beat"), Role::Node);
         assert_eq!(needed(""), Role::Admin);
         assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
     }

@@ -59,8 +59,10 @@ impl fmt::Display for Role {
 pub struct Caller {
     /// The certificate's common name.
     pub name: String,
-    /// Its roles.
+    /// Its roles in all journals, and in what concerns the nodes as a whole.
     pub roles: Vec<Role>,
+    /// Its roles in single journals, each with the journal's name.
+    pub limited: Vec<(Role, String)>,
 }
 
 impl Caller {
@@ -73,17 +75,49 @@ impl Caller {
         let subject = certificate.subject();
         let name = subject.iter_common_name().find_map(|name| name.as_str().ok());
         let organizations = subject.iter_organization().filter_map(|name| name.as_str().ok());
-        let roles = organizations.filter_map(|name| {
-            let role = name.strip_prefix(PREFIX)?;
-            Role::ALL.into_iter().find(|known| known.name() == role)
-        });
-        Ok(Caller {
+        let mut caller = Caller {
             name: name.unwrap_or_default().to_owned(),
-            roles: roles.collect(),
-        })
+            ..Caller::default()
+        };
+        for grant in organizations.filter_map(|name| name.strip_prefix(PREFIX)) {
+            caller.grant(grant);
+        }
+        Ok(caller)
     }
 
-    /// Whether one of its roles covers `needed`.
+    /// Adds `ROLE` or `ROLE@JOURNAL,JOURNAL`. The limit is part of the role's word, so a version that knows no limits grants nothing.
+    fn grant(&mut self, grant: &str) {
+        let role = |name| Role::ALL.into_iter().find(|known| known.name() == name);
+        let Some((name, journals)) = grant.split_once('@') else {
+            return self.roles.extend(role(grant));
+        };
+        // A node carries every journal.
+        if let Some(role) = role(name).filter(|role| *role != Role::Node) {
+            let journals = journals
+                .split(',')
+                .map(|journal| (role, journal.trim().to_owned()));
+            self.limited.extend(journals);
+        }
+    }
+
+    /// Its roles, whether they are limited or not.
+    pub fn all_roles(&self) -> impl Iterator<Item = Role> {
+        let limited = self.limited.iter().map(|(role, _)| *role);
+        self.roles.iter().copied().chain(limited)
+    }
+
+    /// Whether one of its roles covers `needed` in at least one journal.
+    pub fn may_in_some(&self, needed: Role) -> bool {
+        self.all_roles().any(|role| role.covers(needed))
+    }
+
+    /// Whether one of its roles covers `needed` in `journal`.
+    pub fn may_in(&self, needed: Role, journal: &str) -> bool {
+        let mut limited = self.limited.iter();
+        self.may(needed) || limited.any(|(role, name)| name == journal && role.covers(needed))
+    }
+
+    /// Whether one of its unlimited roles covers `needed`.
     pub fn may(&self, needed: Role) -> bool {
         self.roles.iter().any(|role| role.covers(needed))
     }
@@ -91,7 +125,11 @@ impl Caller {
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let roles: Vec<_> = self.roles.iter().map(|role| role.name()).collect();
+        let limited = self
+            .limited
+            .iter()
+            .map(|(role, journal)| format!("{role} of {journal}"));
+        let roles: Vec<_> = self.roles.iter().map(Role::to_string).chain(limited).collect();
         match &*roles {
             [] => write!(f, "the certificate of {:?} has no role", self.name),
             roles => write!(
@@ -109,11 +147,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_limited_role_counts_in_its_journals_only() {
+        let mut caller = Caller::default();
+        for grant in [
+            "writer@orders,carts",
+            "reader@default",
+            "node@orders",
+            "root@orders",
+        ] {
+            caller.grant(grant);
+        }
+        assert!(caller.may_in(Role::Writer, "carts") && caller.may_in(Role::Reader, "orders"));
+        assert!(caller.may_in(Role::Reader, "default") && !caller.may_in(Role::Writer, "default"));
+        assert!(!caller.may_in(Role::Reader, "order") && !caller.may(Role::Reader));
+        assert!(caller.may_in_some(Role::Writer));
+        assert!(!caller.may_in_some(Role::Node) && !caller.may_in_some(Role::Admin));
+    }
+
+    #[test]
     fn a_role_covers_those_below_it_and_only_nodes_are_nodes() {
         let may = |role, needed| {
             let caller = Caller {
-                name: String::new(),
                 roles: vec![role],
+                ..Caller::default()
             };
             caller.may(needed)
         };

@@ -179,11 +179,14 @@ number_id! {
     HolderId
 }
 
-/// The name of a journal. Only `default` exists now; the name is in every request all the same.
+/// The name of a journal. Every set of nodes has the journal `default`; all others are *named journals*.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JournalName(String);
 
 impl JournalName {
+    /// The journal that is meant where none is named.
+    pub const DEFAULT: &str = "default";
+
     /// Parses a name: 1 to 64 of `a-z`, `0-9`, `-`.
     ///
     /// # Errors
@@ -206,11 +209,16 @@ impl JournalName {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Whether this is the journal `default`.
+    pub fn is_default(&self) -> bool {
+        self.0 == Self::DEFAULT
+    }
 }
 
 impl Default for JournalName {
     fn default() -> Self {
-        JournalName("default".to_owned())
+        JournalName(Self::DEFAULT.to_owned())
     }
 }
 

@@ -10,6 +10,7 @@ mod ids;
 pub mod limits;
 mod lineage;
 mod position;
+mod quota;
 
 pub use base::{Base, BaseChecksum, BaseName};
 pub use chain::{Chain, payload_crc};
@@ -17,3 +18,4 @@ pub use clock::BootTime;
 pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, RunId};
 pub use lineage::{Lineage, LineageError, LineageStep};
 pub use position::{Db, Epoch, Offset, Txid, WallTime};
+pub use quota::Quota;

@@ -237,3 +237,6 @@ pub const FOLD_OFFER_EVERY: Duration = Duration::from_millis(1000);
 pub const METRICS_CONNECTIONS_MAX: usize = 16;
 /// How long one of them may last: as long as Prometheus waits for an answer.
 pub const METRICS_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Named journals on one set of nodes at most.
+pub const JOURNALS_MAX: usize = 1000;

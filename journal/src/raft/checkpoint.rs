@@ -180,6 +180,7 @@ impl Checkpoint {
             begins: s.begins.0.get(),
             begins_chain: s.begins.1.get(),
             events: s.events.behind(0).map(event_to).collect(),
+            catalog: None,
         };
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&message.encode_to_vec());

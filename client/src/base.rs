@@ -230,7 +230,9 @@ impl Client {
             Err(e) => return Ok(Err(e)),
         };
         let nodes = &self.inner.nodes;
-        self.know_cluster(node, BASE_SILENCE_MAX).await?;
+        if let Answered::Refused(refused) = self.know_cluster(node, BASE_SILENCE_MAX).await? {
+            return Ok(Err(refused.into()));
+        }
         let mut journal = nodes.journal(node)?;
         let (parts, rest) = mpsc::channel(CHUNKS_AHEAD);
         let start = v1::PutBaseStart {

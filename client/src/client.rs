@@ -40,6 +40,8 @@ pub struct Client {
 pub(crate) struct Inner {
     pub(crate) env: Env,
     pub(crate) nodes: Nodes,
+    pub(crate) name: JournalName,
+    /// The name as requests carry it.
     pub(crate) journal: String,
     /// As configured or as first learned: a client never talks to two clusters.
     pub(crate) cluster: OnceLock<ClusterId>,
@@ -105,6 +107,7 @@ impl Client {
                 tails: AtomicUsize::new(env.random_nonzero() as u32 as usize),
                 env,
                 nodes,
+                name: config.journal,
                 journal,
                 cluster,
             }),
@@ -262,7 +265,7 @@ impl Client {
         }
     }
 
-    async fn status_at(&self, node: usize) -> (String, Result<NodeStatus, ClientError>) {
+    pub(crate) async fn status_at(&self, node: usize) -> (String, Result<NodeStatus, ClientError>) {
         let nodes = &self.inner.nodes;
         let request = v1::StatusRequest {
             journal: self.inner.journal.clone(),
@@ -363,6 +366,10 @@ impl Client {
         match nodes.within(within, journal.describe(request)).await?.outcome {
             Some(describe_response::Outcome::Description(d)) => {
                 let found = convert::description(&d)?;
+                // A node that was down may still hold a deleted journal of this name. No quorum confirms that one.
+                if !found.confirmed && !self.journal().is_default() && self.inner.cluster.get().is_none() {
+                    return Ok(Answered::Done(found));
+                }
                 Ok(match self.inner.pin(found.cluster) {
                     Ok(()) => Answered::Done(found),
                     Err(refused) => Answered::Refused(refused),

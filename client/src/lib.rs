@@ -9,6 +9,7 @@ mod client;
 mod nodes;
 
 mod bootstrap;
+mod catalog;
 mod cells;
 mod member;
 mod watch;
@@ -29,6 +30,7 @@ mod refusal;
 pub use address::{parse_address, parse_listed_address, refuse_url};
 pub use append::{AppendStart, Appended, Appender};
 pub use base::{BaseReader, Chunks};
+pub use catalog::{JournalCopy, JournalList, ListedJournal};
 pub use client::{Client, ClientConfig};
 pub use error::{AppendError, ClientError, TailError, WriterError};
 pub use give::NoMajority;

@@ -4,6 +4,7 @@
 use crate::health::{Health, Hunt, Next, Want};
 use hyper_util::rt::TokioIo;
 use redoubt_env::{Env, planted};
+use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_types::limits::{
@@ -205,6 +206,11 @@ impl Nodes {
     /// The cluster service of a node.
     pub(crate) fn cluster(&self, node: usize) -> Result<ClusterClient<Channel>, Fault> {
         Ok(ClusterClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
+    /// The catalog service of a node.
+    pub(crate) fn catalog(&self, node: usize) -> Result<CatalogClient<Channel>, Fault> {
+        Ok(CatalogClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
     /// Awaits the answer of one RPC, for `within` at most.

@@ -17,6 +17,8 @@ pub(crate) struct Refused {
     /// Absent also when it is malformed: a refusal is a refusal all the same.
     pub(crate) position: Option<Position>,
     pub(crate) retry_after: Option<Duration>,
+    /// It answers a change of the catalog. The leader of `default` knows for all nodes which journals exist.
+    pub(crate) is_from_catalog: bool,
 }
 
 impl Default for Refused {
@@ -27,6 +29,7 @@ impl Default for Refused {
             leader: None,
             position: None,
             retry_after: None,
+            is_from_catalog: false,
         }
     }
 }
@@ -39,6 +42,7 @@ impl Refused {
             leader: r.leader.clone(),
             position: r.position.as_ref().and_then(|p| crate::convert::position(p).ok()),
             retry_after: r.retry_after_ms.map(Duration::from_millis),
+            is_from_catalog: false,
         }
     }
 
@@ -48,6 +52,8 @@ impl Refused {
             Reason::NotLeader | Reason::NotReady | Reason::NoRoom => Scope::Now,
             Reason::NotBootstrapped | Reason::Damaged | Reason::NoBase => Scope::ThisNodeNow,
             Reason::WrongCluster => Scope::ThisNode,
+            // A new or lagging node has not heard of every journal.
+            Reason::UnknownJournal if !self.is_from_catalog => Scope::ThisNode,
             _ => Scope::Everywhere,
         }
     }
@@ -60,7 +66,7 @@ pub(crate) enum Scope {
     Now,
     /// Ask elsewhere; this node may answer later.
     ThisNodeNow,
-    /// This node will never answer otherwise, others may.
+    /// This node does not have what is asked for. Others may.
     ThisNode,
     /// No node will answer otherwise.
     Everywhere,
@@ -104,6 +110,8 @@ pub(crate) struct Verdicts {
 #[derive(Clone, Debug)]
 enum Verdict {
     NotAsked,
+    /// The node did not answer.
+    Silent(String),
     Transient(String),
     Final(Refused),
 }
@@ -139,7 +147,7 @@ impl Verdicts {
             return self.refused(all, node, refused);
         }
         all.failed(node, &fault);
-        self.transient(node, fault.0);
+        self.say(node, Verdict::Silent(fault.0));
     }
 
     /// The node refused; `all` learns from it who leads and whom to leave alone.
@@ -167,17 +175,21 @@ impl Verdicts {
         self.say(node, verdict);
     }
 
-    /// The refusal, when none of the nodes will ever answer otherwise.
+    /// The refusal, when none of the nodes will ever answer otherwise. A journal also counts as unknown when a majority
+    /// says so and the other nodes are silent.
     pub(crate) fn final_for_all(&self) -> Option<Refused> {
-        let mut last = None;
+        let (mut last, mut silent) = (None::<Refused>, 0);
         for (node, verdict) in self.nodes.iter().enumerate() {
             match verdict {
                 Verdict::NotAsked if node >= self.configured => {}
                 Verdict::Final(refused) => last = Some(refused.clone()),
+                Verdict::Silent(_) => silent += 1,
                 _ => return None,
             }
         }
-        last
+        last.filter(|last| {
+            silent == 0 || (last.reason == Reason::UnknownJournal && silent * 2 < self.configured)
+        })
     }
 
     /// What each node said, for people.
@@ -187,7 +199,7 @@ impl Verdicts {
             let why = match verdict {
                 Verdict::NotAsked if node >= self.configured => continue,
                 Verdict::NotAsked => "was not asked in time",
-                Verdict::Transient(why) => why,
+                Verdict::Silent(why) | Verdict::Transient(why) => why,
                 Verdict::Final(refused) => &refused.message,
             };
             if !text.is_empty() {

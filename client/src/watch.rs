@@ -6,7 +6,7 @@ use crate::error::ClientError;
 use crate::health::{Health, Hunt, Next, Want};
 use crate::nodes::Fault;
 use crate::nouns::{JournalEvent, Writer};
-use crate::refusal::Refused;
+use crate::refusal::{Refused, Scope};
 use redoubt_proto::v1;
 use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
 use std::time::Duration;
@@ -57,10 +57,11 @@ impl Client {
         let inner = &self.inner;
         let mut hunt = inner.nodes.hunt(Want::Any);
         let mut why = "no node was asked".to_owned();
+        let (mut behind, mut refusal) = (behind, None);
         loop {
             let node = match inner.nodes.next(&mut hunt) {
                 Next::Node(node) => node,
-                Next::Pause(_) => return Err(ClientError::Unavailable(why)),
+                Next::Pause(_) => return Err(refusal.unwrap_or(ClientError::Unavailable(why))),
             };
             let request = v1::WatchEventsRequest {
                 cluster_id: inner.cluster_id(),
@@ -89,16 +90,18 @@ impl Client {
                 match message.map(|message| message.map(|m| m.event)) {
                     Ok(None) => return Ok(()),
                     Ok(Some(Some(Event::Happened(event)))) => {
+                        behind = event.number;
                         if !hear(convert::event(event)) {
                             return Ok(());
                         }
                     }
                     Ok(Some(Some(Event::Refused(refused)))) => {
                         let refused = Refused::from_wire(&refused);
-                        return Err(ClientError::Refused {
-                            reason: refused.reason,
-                            message: refused.message,
-                        });
+                        if !matches!(refused.scope(), Scope::ThisNode | Scope::ThisNodeNow) {
+                            return Err(refused.into());
+                        }
+                        refusal = Some(refused.into());
+                        break;
                     }
                     Ok(Some(None)) => {}
                     Err(why) => return Err(ClientError::Unavailable(why)),

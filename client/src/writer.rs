@@ -10,6 +10,7 @@ use crate::error::WriterError;
 use crate::health::{Next, Want};
 use crate::nodes::Fault;
 use crate::nouns::{Grant, Renewed, Session};
+use crate::reason::Reason;
 use crate::refusal::{Refused, Verdicts};
 use redoubt_proto::v1::{self, acquire_writer_response};
 use redoubt_types::limits::RPC_DEADLINE;
@@ -246,7 +247,7 @@ impl Client {
     }
 
     /// The same; a node that has not answered within `each` is left for another.
-    async fn at_leader_within<T, F>(
+    pub(crate) async fn at_leader_within<T, F>(
         &self,
         each: Duration,
         deadline: Duration,
@@ -269,7 +270,9 @@ impl Client {
             };
             let within = left.min(each);
             let asked = async {
-                self.know_cluster(node, within).await?;
+                if let Answered::Refused(refused) = self.know_cluster(node, within).await? {
+                    return Ok(Answered::Refused(refused));
+                }
                 ask(node, self.inner.cluster_id(), within).await
             };
             match asked.await {
@@ -290,14 +293,29 @@ impl Client {
     }
 
     /// A writer names its cluster in every request: learns it from `node`, if it is not known yet.
-    pub(crate) async fn know_cluster(&self, node: usize, within: Duration) -> Result<(), Fault> {
+    pub(crate) async fn know_cluster(&self, node: usize, within: Duration) -> Result<Answered<()>, Fault> {
         if self.inner.cluster.get().is_some() {
-            return Ok(());
+            return Ok(Answered::Done(()));
+        }
+        // Identify answers for `default`, and a named journal has its own cluster id.
+        if !self.journal().is_default() {
+            return Ok(match self.describe_at(node, true, within).await? {
+                Answered::Done(found) if found.confirmed => Answered::Done(()),
+                Answered::Done(_) => Answered::Refused(Refused {
+                    reason: Reason::NotReady,
+                    message: "its answer is not confirmed by a quorum".to_owned(),
+                    ..Refused::default()
+                }),
+                Answered::Refused(refused) => Answered::Refused(refused),
+            });
         }
         let found = convert::identity(&self.identify_at(node, within).await?)?;
         let cluster = found
             .cluster
             .ok_or_else(|| Fault("it is not bootstrapped".to_owned()))?;
-        self.inner.pin(cluster).map_err(|refused| Fault(refused.message))
+        self.inner
+            .pin(cluster)
+            .map(Answered::Done)
+            .map_err(|refused| Fault(refused.message))
     }
 }

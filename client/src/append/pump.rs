@@ -1,7 +1,7 @@
 //! The task of an append stream: finds the leader, hands it what the window says, takes its answers.
 
 use super::window::{Answer, AppendStart, Appended, Outgoing, Taken, Window};
-use crate::client::{Client, Inner};
+use crate::client::{Answered, Client, Inner};
 use crate::error::{AppendError, ClientError};
 use crate::health::{Hunt, Next, Want};
 use crate::nodes::Fault;
@@ -97,7 +97,16 @@ impl Pump {
             let Err(over) = self.stream(node).await;
             match over {
                 Over::Fault(fault) => self.client.inner.nodes.failed(node, &fault),
-                Over::Again(refused) => self.refused(node, &refused),
+                Over::Again(refused) => {
+                    self.refused(node, &refused);
+                    // One node may lack the journal for a while. The others know whether it was deleted.
+                    if refused.reason == Reason::UnknownJournal
+                        && let Err(ClientError::Refused { reason, message }) =
+                            self.client.describe(RPC_DEADLINE).await
+                    {
+                        return self.finish(AppendError::Refused { reason, message }).await;
+                    }
+                }
                 Over::Doubtful(refused) => {
                     if let Some(error) = self.ask_the_quorum(refused).await {
                         return self.finish(error).await;
@@ -155,7 +164,9 @@ impl Pump {
     async fn stream(&mut self, node: usize) -> Result<Infallible, Over> {
         let client = self.client.clone();
         let inner = &client.inner;
-        client.know_cluster(node, RPC_DEADLINE).await?;
+        if let Answered::Refused(refused) = client.know_cluster(node, RPC_DEADLINE).await? {
+            return Err(Over::Again(refused));
+        }
         self.cluster_id = inner.cluster_id();
         let mut journal = inner.nodes.journal(node)?;
         // As long as the window, so that it never fills.

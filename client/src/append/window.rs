@@ -226,7 +226,7 @@ impl Window {
                 return Taken::Again(refused);
             }
             // These are about the node, not about the entry.
-            Reason::NotLeader | Reason::NotBootstrapped | Reason::WrongCluster => {
+            Reason::NotLeader | Reason::NotBootstrapped | Reason::WrongCluster | Reason::UnknownJournal => {
                 return Taken::Again(refused);
             }
             _ => {}

@@ -4,7 +4,7 @@
 use super::doubt::{Doubt, Doubted};
 use super::verify::{Marked, Received, Rejected, TailEvent, Verified, Verifier};
 use crate::client::{Answered, Client};
-use crate::error::TailError;
+use crate::error::{ClientError, TailError};
 use crate::health::{Health, Hunt, Next, Want};
 use crate::nodes::Fault;
 use crate::reason::Reason;
@@ -66,7 +66,7 @@ impl From<InvalidField> for Over {
 #[derive(Clone, Debug)]
 enum Verdict {
     Damaged(String),
-    /// It is of another cluster.
+    /// It is of another cluster, or lacks the journal.
     Foreign,
     /// Its log begins later.
     Trimmed(Offset),
@@ -242,7 +242,17 @@ impl Reader {
             Scope::ThisNode => {
                 self.leave(node, &why);
                 self.judge(node, Verdict::Foreign);
-                if !self.verdicts.iter().all(|v| matches!(v, Some(Verdict::Foreign))) {
+                let is_final = match refused.reason {
+                    // Earlier verdicts may be out of date: a node that lacked the journal may have it by now.
+                    Reason::UnknownJournal => {
+                        matches!(
+                            self.client.describe(RPC_DEADLINE).await,
+                            Err(ClientError::Refused { .. })
+                        )
+                    }
+                    _ => self.verdicts.iter().all(|v| matches!(v, Some(Verdict::Foreign))),
+                };
+                if !is_final {
                     return None;
                 }
             }

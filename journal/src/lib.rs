@@ -12,3 +12,4 @@ pub mod segment;
 pub mod server;
 pub mod tail;
 pub mod verify;
+pub mod workers;

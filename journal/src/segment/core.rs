@@ -9,7 +9,7 @@ use super::error::Failure;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::held::{Held, Hold};
 use super::layout;
-use super::metadata::{KeyValue, Metadata};
+use super::metadata::{self, KeyValue, Metadata};
 use super::model::{Identity, LogId, LogRecord, Options, Vote};
 use super::open;
 use super::persisted::{encode_identity, encode_vote};
@@ -62,6 +62,10 @@ pub(crate) enum Op {
     },
     Forget {
         key: Vec<u8>,
+    },
+    ForgetBetween {
+        from: Vec<u8>,
+        to: Vec<u8>,
     },
     /// Has the copies in the two-slot files compared, and hears of those that were mended.
     CheckSlots(Box<dyn FnOnce(Vec<&'static str>) + Send>),
@@ -494,6 +498,7 @@ impl Turn<'_> {
                     tracing::warn!(%error, "the metadata can't be written: what it has too much takes room");
                 }
             }
+            Op::ForgetBetween { from, to } => metadata::forget_between(&*io.metadata, &from, &to),
             Op::Vote(vote, done) => self.slots(io, done, |io| io.vote.save(&encode_vote(Some(vote)))),
             Op::Identity(identity, done) => {
                 self.slots(io, done, |io| io.identity.save(&encode_identity(&identity)));
@@ -631,7 +636,11 @@ impl Op {
         match self {
             Op::Append { done, .. } | Op::Truncate { done, .. } | Op::Begin { done, .. } => Some(done),
             Op::Vote(_, done) | Op::Identity(_, done) | Op::Close(done) => Some(done),
-            Op::Committed { .. } | Op::Keep { .. } | Op::Forget { .. } | Op::CheckSlots(_) => None,
+            Op::Committed { .. }
+            | Op::Keep { .. }
+            | Op::Forget { .. }
+            | Op::ForgetBetween { .. }
+            | Op::CheckSlots(_) => None,
         }
     }
 }

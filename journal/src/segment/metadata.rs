@@ -48,6 +48,26 @@ pub trait Metadata: Send + Sync {
 
     /// Called from time to time, by a thread that may block: a store that does without its disk SHOULD try again to have it.
     fn revive(&self) {}
+
+    /// Whether [`Metadata::revive`] may have something to do. An idle log stops calling it once this is false.
+    fn needs_revival(&self) -> bool {
+        true
+    }
+}
+
+/// Removes the keys from `from` to `to`, both included. A failure only costs room, so it is logged.
+pub(crate) fn forget_between(metadata: &dyn Metadata, from: &[u8], to: &[u8]) {
+    let remove_all = || {
+        let mut to = to.to_vec();
+        while let Some((key, _)) = metadata.last_between(from, &to)? {
+            metadata.remove(&key)?;
+            to = key;
+        }
+        io::Result::Ok(())
+    };
+    if let Err(error) = remove_all() {
+        tracing::warn!(%error, "the metadata can't be written: what it has too much takes room");
+    }
 }
 
 /// A map in memory: the twin for tests, and a store that is always lost at a restart.
@@ -94,6 +114,10 @@ impl Metadata for MapMetadata {
     fn flush(&self) -> io::Result<()> {
         Ok(())
     }
+
+    fn needs_revival(&self) -> bool {
+        false
+    }
 }
 
 /// Memory that sled's page cache may take, bytes.
@@ -115,6 +139,8 @@ pub struct SledMetadata {
     failed: Mutex<Option<sled::Db>>,
     /// What was put meanwhile.
     memory: MapMetadata,
+    /// Held during a revival: many journals may share the store.
+    reviving: Mutex<()>,
 }
 
 impl Drop for SledMetadata {
@@ -132,6 +158,7 @@ impl SledMetadata {
             db: RwLock::default(),
             failed: Mutex::default(),
             memory: MapMetadata::default(),
+            reviving: Mutex::default(),
         }
     }
 
@@ -242,9 +269,16 @@ impl Metadata for SledMetadata {
         self.kept(|db| db.flush().map(drop), Metadata::flush)
     }
 
+    fn needs_revival(&self) -> bool {
+        self.db.read().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+
     fn revive(&self) {
+        let Ok(_alone) = self.reviving.try_lock() else {
+            return;
+        };
         self.opened.call_once(|| self.open());
-        if self.db.read().unwrap_or_else(PoisonError::into_inner).is_some() {
+        if !self.needs_revival() {
             return;
         }
         let failed = lock(&self.failed).take();

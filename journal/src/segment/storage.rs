@@ -318,6 +318,12 @@ impl Storage {
         self.work();
     }
 
+    /// Forgets all keys from `from` to `to`, both included. It is queued like a write, and does not block.
+    pub fn forget_between(&self, from: Vec<u8>, to: Vec<u8>) {
+        self.handle.core.submit(Op::ForgetBetween { from, to });
+        self.work();
+    }
+
     /// The last of the keys from `from` to `to`, both included, and what was kept under it, whenever that was: the caller
     /// checks it. Blocks for a read of the disk.
     pub fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {

@@ -1,0 +1,73 @@
+//! A pool that has as many threads as jobs ran at the same time lately.
+
+use super::lock;
+use redoubt_env::Env;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The pool of this process.
+pub(super) static POOL: Pool = Pool::new(Duration::from_secs(3));
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub(super) struct Pool {
+    /// The thread that became idle last gets the next job, so that the surplus threads stay idle and end.
+    idle: Mutex<Vec<Arc<Inbox>>>,
+    thread_ends_after: Duration,
+}
+
+/// Where an idle thread gets its next job.
+#[derive(Default)]
+struct Inbox {
+    job: Mutex<Option<Job>>,
+    filled: Condvar,
+}
+
+impl Pool {
+    pub(super) const fn new(thread_ends_after: Duration) -> Self {
+        Pool {
+            idle: Mutex::new(Vec::new()),
+            thread_ends_after,
+        }
+    }
+
+    /// Starts `job` on an idle thread, or else on a new one.
+    pub(super) fn start(&'static self, env: &Env, job: Job) -> io::Result<()> {
+        let Some(inbox) = lock(&self.idle).pop() else {
+            return env.spawn_thread("worker", move || {
+                job();
+                let inbox = Arc::default();
+                while let Some(job) = self.next_job(&inbox) {
+                    job();
+                }
+            });
+        };
+        *lock(&inbox.job) = Some(job);
+        inbox.filled.notify_one();
+        Ok(())
+    }
+
+    /// Waits for a job. Returns `None` when the thread is to end.
+    fn next_job(&self, inbox: &Arc<Inbox>) -> Option<Job> {
+        lock(&self.idle).push(inbox.clone());
+        loop {
+            let Inbox { job, filled } = &**inbox;
+            let waited = filled.wait_timeout_while(lock(job), self.thread_ends_after, |job| job.is_none());
+            if let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).0.take() {
+                return Some(job);
+            }
+            // If the inbox is no longer listed, `start` has just taken it, and a job is about to come.
+            let mut idle = lock(&self.idle);
+            if let Some(at) = idle.iter().position(|listed| Arc::ptr_eq(listed, inbox)) {
+                idle.remove(at);
+                return None;
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn idle_threads(&self) -> usize {
+        lock(&self.idle).len()
+    }
+}

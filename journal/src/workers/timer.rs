@@ -1,0 +1,91 @@
+//! The one thread that wakes duties when their time has come. It runs none of them itself.
+
+use super::duty::Runner;
+use super::lock;
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Condvar, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+static TIMER: Mutex<Timer> = Mutex::new(Timer {
+    alarms: BTreeMap::new(),
+    next_number: 0,
+    sleeps_until: Duration::ZERO,
+    is_started: false,
+});
+static EARLIER_ALARM: Condvar = Condvar::new();
+
+struct Timer {
+    alarms: BTreeMap<Alarm, Weak<Runner>>,
+    next_number: u64,
+    sleeps_until: Duration,
+    is_started: bool,
+}
+
+/// An alarm that was set.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Alarm {
+    /// On the clock of [`now`].
+    pub(super) at: Duration,
+    number: u64,
+}
+
+/// The time since boot.
+pub(super) fn now(env: &Env) -> Duration {
+    env.now().since(BootTime::new(Duration::ZERO))
+}
+
+/// Starts the thread, unless it runs.
+pub(super) fn start(env: &Env) -> io::Result<()> {
+    let mut timer = lock(&TIMER);
+    if !timer.is_started {
+        // The thread never ends. With the caller's `Env` it would keep that one's files, and their lock, for ever.
+        env.spawn_thread("timer", || ring_alarms(&Env::real()))?;
+        timer.is_started = true;
+    }
+    Ok(())
+}
+
+pub(super) fn set(at: Duration, runner: Weak<Runner>) -> Alarm {
+    let mut timer = lock(&TIMER);
+    let number = timer.next_number;
+    timer.next_number += 1;
+    let alarm = Alarm { at, number };
+    timer.alarms.insert(alarm, runner);
+    if at < timer.sleeps_until {
+        timer.sleeps_until = at;
+        drop(timer);
+        EARLIER_ALARM.notify_one();
+    }
+    alarm
+}
+
+pub(super) fn cancel(alarm: Alarm) {
+    lock(&TIMER).alarms.remove(&alarm);
+}
+
+fn ring_alarms(env: &Env) {
+    loop {
+        let (alarm, runner) = next_due(env);
+        if let Some(runner) = runner.upgrade() {
+            runner.ring(alarm);
+        }
+    }
+}
+
+fn next_due(env: &Env) -> (Alarm, Weak<Runner>) {
+    let mut timer = lock(&TIMER);
+    loop {
+        let now = now(env);
+        let until = match timer.alarms.first_entry() {
+            Some(first) if first.key().at <= now => return first.remove_entry(),
+            Some(first) => first.key().at,
+            None => Duration::MAX,
+        };
+        timer.sleeps_until = until;
+        let waited = EARLIER_ALARM.wait_timeout(timer, until - now);
+        timer = waited.unwrap_or_else(PoisonError::into_inner).0;
+    }
+}

@@ -6,6 +6,8 @@
 //!
 //! Knows nothing of the journal.
 
+mod find;
+
 use crate::format::{self, FormatError, Stretch};
 use crate::limits::{HEADER_BYTES, PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, READ_BYTES};
 use crate::locate::Located;
@@ -128,36 +130,6 @@ impl Archive {
             bases: of.clone().join("bases"),
             once: of.join("once"),
         }
-    }
-
-    /// The archive of `journal` of the only cluster that there is one of, or of `cluster`.
-    ///
-    /// # Errors
-    /// [`ArchiveError`], also when there is none.
-    pub async fn find(
-        &self,
-        cluster: Option<ClusterId>,
-        journal: &JournalName,
-    ) -> Result<Shelf, ArchiveError> {
-        let clusters = match cluster {
-            Some(cluster) => vec![cluster],
-            None => self.clusters().await?,
-        };
-        match clusters[..] {
-            [] => Err(ArchiveError::Nothing(self.url.clone())),
-            [one] => Ok(self.of(one, journal)),
-            _ => {
-                let names: Vec<_> = clusters.iter().map(ToString::to_string).collect();
-                Err(ArchiveError::Several(names.join(", ")))
-            }
-        }
-    }
-
-    async fn clusters(&self) -> Result<Vec<ClusterId>, ArchiveError> {
-        let listed = self.store.list_with_delimiter(Some(&self.root)).await;
-        let listed = listed.map_err(failed(format!("list {}", self.url)))?;
-        let named = |path: &Path| path.filename().and_then(|name| name.parse().ok());
-        Ok(listed.common_prefixes.iter().filter_map(named).collect())
     }
 }
 

@@ -41,6 +41,23 @@ impl Client {
         Client::new(self.inner.env.clone(), config)
     }
 
+    /// Explains a final refusal that means that this client's named journal is not there. `None` for all other refusals.
+    pub fn why_gone(&self, reason: Reason) -> Option<String> {
+        let name = Some(self.journal()).filter(|name| !name.is_default())?;
+        match (reason, self.inner.cluster.get()) {
+            (Reason::UnknownJournal, None) => Some(format!(
+                "there is no journal {name}: check --journal, or run `redoubt journal create {name}`"
+            )),
+            (Reason::UnknownJournal, Some(cluster)) => {
+                Some(format!("journal {name} (cluster {cluster}) was deleted"))
+            }
+            (Reason::WrongCluster, Some(cluster)) => Some(format!(
+                "journal {name} is not cluster {cluster}: it was deleted and created again, or recovered, or --cluster is wrong"
+            )),
+            _ => None,
+        }
+    }
+
     /// Creates a journal, and returns whether it existed already. An existing journal keeps its quota. A new one serves a moment later,
     /// once [`Client::describe`] succeeds for it.
     ///
@@ -127,7 +144,9 @@ impl Client {
         let client = self.of_default();
         let until = self.inner.env.now().plus(deadline);
         loop {
-            let listed = client.list_once().await;
+            let listed = client
+                .list_once(deadline.clamp(RPC_DEADLINE, ANSWER_DEADLINE))
+                .await;
             let is_final = match &listed {
                 Ok(list) => list.confirmed,
                 Err(error) => !matches!(error, ClientError::Unavailable(_)),
@@ -139,24 +158,29 @@ impl Client {
         }
     }
 
-    async fn list_once(&self) -> Result<JournalList, ClientError> {
+    async fn list_once(&self, within: Duration) -> Result<JournalList, ClientError> {
         let nodes = &self.inner.nodes;
         let mut verdicts = Verdicts::new(nodes.len());
         let configured = (0..nodes.len()).collect();
-        let mut lists = self.list_at_each(configured, &mut verdicts).await;
+        let mut lists = self.list_at_each(configured, within, &mut verdicts).await;
         // A member that is not among the endpoints may lead some journals.
         let unheard = list::unheard_members(&lists).filter_map(|member| nodes.named(&member.address));
         let further = unheard.filter(|node| *node >= nodes.len()).collect();
-        lists.extend(self.list_at_each(further, &mut verdicts).await);
+        lists.extend(self.list_at_each(further, within, &mut verdicts).await);
         list::merge(&lists).ok_or_else(|| match verdicts.final_for_all() {
             Some(refused) => refused.into(),
             None => ClientError::Unavailable(verdicts.text(nodes)),
         })
     }
 
-    async fn list_at_each(&self, asked: Vec<usize>, verdicts: &mut Verdicts) -> Vec<NodeList> {
+    async fn list_at_each(
+        &self,
+        asked: Vec<usize>,
+        within: Duration,
+        verdicts: &mut Verdicts,
+    ) -> Vec<NodeList> {
         let nodes = &self.inner.nodes;
-        let answers = join_all(asked.iter().map(|node| self.list_at(*node))).await;
+        let answers = join_all(asked.iter().map(|node| self.list_at(*node, within))).await;
         let mut lists = Vec::new();
         for (node, answer) in asked.into_iter().zip(answers) {
             match answer {
@@ -168,16 +192,13 @@ impl Client {
         lists
     }
 
-    async fn list_at(&self, node: usize) -> Result<Answered<NodeList>, Fault> {
+    async fn list_at(&self, node: usize, within: Duration) -> Result<Answered<NodeList>, Fault> {
         let request = v1::ListJournalsRequest {
             cluster_id: self.inner.cluster_id(),
             confirm: true,
         };
         let mut catalog = self.inner.nodes.catalog(node)?;
-        let list = match self
-            .if_supported(ANSWER_DEADLINE, catalog.list_journals(request))
-            .await?
-        {
+        let list = match self.if_supported(within, catalog.list_journals(request)).await? {
             Some(v1::ListJournalsResponse {
                 refused: Some(refused),
                 ..

@@ -107,7 +107,7 @@ async fn run_until(
         .map_err(Error::Config)?;
     let peer_port = config.peer_listen.as_ref();
     let peer_port = peer_port
-        .map(|at| PeerPort::new(&env, at, &config.cluster_tls))
+        .map(|at| PeerPort::new(&env, at, &config.cluster_tls, config.journal.clone()))
         .transpose();
     let peer_port = peer_port.map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
     let listener = client::front::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
@@ -140,6 +140,7 @@ async fn run_until(
         .unwrap_or(0);
     let (serving, watched) = watch::channel(None);
     let told = Told {
+        journal: config.journal.clone(),
         env: env.clone(),
         places: Places::new(config.clients_max),
         serving: watched.clone(),

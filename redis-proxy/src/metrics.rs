@@ -4,6 +4,7 @@ use crate::client::places::Places;
 use crate::session::Session;
 use redoubt_env::Env;
 use redoubt_metrics::Page;
+use redoubt_types::JournalName;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub(crate) struct Told {
     pub(crate) env: Env,
+    pub(crate) journal: JournalName,
     pub(crate) places: Places,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// How many sessions have begun.
@@ -34,7 +36,7 @@ impl Told {
         if let Some(session) = session {
             self.session(&mut page, &session);
         }
-        page
+        page.of_journal(&self.journal)
     }
 
     fn session(&self, page: &mut Page, session: &Session) {

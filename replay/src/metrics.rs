@@ -91,7 +91,7 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
     page.alias("last_compaction_duration_seconds", "last_fold_duration_seconds");
     page.alias("last_compaction_base_bytes", "last_fold_base_bytes");
     page.alias("last_compaction_base_keys", "last_fold_base_keys");
-    page
+    page.of_journal(shared.client.journal())
 }
 
 /// Where the journal ends, if a quorum says so soon.

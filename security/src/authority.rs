@@ -91,11 +91,28 @@ impl Authority {
     /// # Errors
     /// When its hosts are none.
     pub fn sign(&self, subject: &Subject, now: OffsetDateTime) -> Result<Pem, AuthorityError> {
+        self.sign_limited(subject, &[], now)
+    }
+
+    /// As [`Authority::sign`], but the role counts only in `journals`. An empty list sets no limit.
+    ///
+    /// # Errors
+    /// When the subject's hosts are invalid.
+    pub fn sign_limited(
+        &self,
+        subject: &Subject,
+        journals: &[&str],
+        now: OffsetDateTime,
+    ) -> Result<Pem, AuthorityError> {
+        let organization = match journals {
+            [] => subject.role.organization(),
+            some => format!("{}@{}", subject.role.organization(), some.join(",")),
+        };
         let mut params = params(&subject.name, now, i64::from(subject.days));
         params.subject_alt_names = CertificateParams::new(subject.hosts.clone())?.subject_alt_names;
         params
             .distinguished_name
-            .push(DnType::OrganizationName, subject.role.organization());
+            .push(DnType::OrganizationName, organization);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ClientAuth,

@@ -85,6 +85,22 @@ impl Caller {
         Ok(caller)
     }
 
+    /// Guards a port that takes every certificate of its CA, with or without a role, and that opens the data of `journal`.
+    ///
+    /// # Errors
+    /// When the certificate is limited to other journals, or can't be read.
+    pub fn check_limit(certificate: Option<&[u8]>, journal: &str) -> io::Result<()> {
+        match certificate.map(Caller::of).transpose()? {
+            Some(caller) if !caller.limited.is_empty() && !caller.may_in(Role::Reader, journal) => {
+                Err(io::Error::new(
+                    io::ErrorKind::PermissionDenied,
+                    format!("{caller}; this port serves journal {journal}"),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Adds `ROLE` or `ROLE@JOURNAL,JOURNAL`. The limit is part of the role's word, so a version that knows no limits grants nothing.
     fn grant(&mut self, grant: &str) {
         let role = |name| Role::ALL.into_iter().find(|known| known.name() == name);

@@ -40,6 +40,11 @@ impl ArchiveService {
     /// Refuses what was meant for another cluster or journal.
     fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         let known = self.view.known();
+        let journal = if journal.is_empty() {
+            redoubt_types::JournalName::DEFAULT
+        } else {
+            journal
+        };
         if journal != known.last.journal.as_str() {
             let why = format!("this is an archive of journal {:?}", known.last.journal.as_str());
             return Err(refusal(Reason::UnknownJournal, why));

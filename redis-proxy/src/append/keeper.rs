@@ -103,7 +103,13 @@ async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: 
         while planted::held("pause_before_renewal") {
             env.sleep(RENEW_AGAIN).await;
         }
-        match client.renew_within(epoch, holder, patience, RPC_DEADLINE).await {
+        let renewed = client.renew_within(epoch, holder, patience, RPC_DEADLINE).await;
+        // A deleted journal ends the epoch as a fence does.
+        let renewed = renewed.map_err(|error| match error {
+            WriterError::Refused { reason, .. } => client.why_gone(reason).map_or(error, WriterError::Fenced),
+            error => error,
+        });
+        match renewed {
             Ok(renewed) => {
                 patience = (env.now().since(renewed.sent_at) * 2).clamp(shortest, RPC_DEADLINE.max(shortest));
                 shared.lease.send_modify(|lease| lease.renewed(renewed.sent_at));

@@ -1,6 +1,6 @@
 //! TLS between cells: the port on which a cell takes the clients that other cells pass on.
 //!
-//! Both sides show their cluster certificate, and both demand the role `writer`. Inside TLS a header of the PROXY protocol names the
+//! Both sides show their cluster certificate, and both demand the role `writer` in their journal. Inside TLS a header of the PROXY protocol names the
 //! client. All cells use the same port, so the journal need not know it. A cell that has this port never falls back to a plain one.
 
 use crate::client::proxied::read_header;
@@ -8,6 +8,7 @@ use redoubt_env::Env;
 use redoubt_env::net::tls::{TlsNet, TlsServer};
 use redoubt_env::net::{Conn, Net, Prepare};
 use redoubt_security::{Caller, ClusterTls, Role};
+use redoubt_types::JournalName;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -18,18 +19,20 @@ pub struct PeerPort {
     pub(crate) address: String,
     pub(crate) server: TlsServer,
     pub(crate) net: TlsNet,
+    journal: JournalName,
 }
 
 impl PeerPort {
     /// Reads the certificates.
-    pub(crate) fn new(env: &Env, address: &str, tls: &ClusterTls) -> io::Result<Self> {
+    pub(crate) fn new(env: &Env, address: &str, tls: &ClusterTls, journal: JournalName) -> io::Result<Self> {
         let Some((server, net)) = tls.of_node(env)?.zip(tls.net(env)?) else {
             return Err(io::Error::other("it needs --cluster-ca"));
         };
         Ok(PeerPort {
             address: address.to_owned(),
             server,
-            net: net.demanding(Arc::new(demand_cell)),
+            journal: journal.clone(),
+            net: net.demanding(Arc::new(move |shown| demand_cell(shown, &journal))),
         })
     }
 
@@ -44,12 +47,12 @@ impl PeerPort {
 
     /// What happens on an accepted connection before its first command.
     pub(crate) fn prepare(&self) -> Prepare {
-        let server = self.server.clone();
+        let (server, journal) = (self.server.clone(), self.journal.clone());
         Box::new(move |conn, cell| {
-            let accepting = server.accept_known(conn);
+            let (accepting, journal) = (server.accept_known(conn), journal.clone());
             Box::pin(async move {
                 let (mut conn, shown) = accepting.await?;
-                demand_cell(&shown.unwrap_or_default())?;
+                demand_cell(&shown.unwrap_or_default(), &journal)?;
                 let client = read_header(&mut conn).await?;
                 Ok((conn, client.map_or(cell, |client| client.to_string())))
             })
@@ -63,9 +66,11 @@ impl fmt::Debug for PeerPort {
     }
 }
 
-fn demand_cell(certificate: &[u8]) -> io::Result<()> {
+fn demand_cell(certificate: &[u8], journal: &JournalName) -> io::Result<()> {
     match Caller::of(certificate)? {
-        cell if cell.may(Role::Writer) => Ok(()),
-        other => Err(io::Error::other(format!("{other}; a cell needs the role writer"))),
+        cell if cell.may_in(Role::Writer, journal.as_str()) => Ok(()),
+        other => Err(io::Error::other(format!(
+            "{other}; a cell needs the role writer in journal {journal}"
+        ))),
     }
 }

@@ -1,10 +1,11 @@
 //! What this cell tells the journal's leader of itself, and whether it hears that it is to hand over.
 
 use super::Waits;
+use super::whereabouts::Whereabouts;
 use crate::takeover::fitness::fitness_of;
 use crate::takeover::look::Look;
 use crate::takeover::server::Server;
-use redoubt_client::{Cell, Client, Writer};
+use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, Offset, RunId};
@@ -41,7 +42,7 @@ pub(crate) struct Reporter {
     pub(crate) address: String,
     /// Where it speaks Sentinel's protocol.
     pub(crate) sentinel: String,
-    pub(crate) whereabouts: watch::Receiver<super::whereabouts::Whereabouts>,
+    pub(crate) whereabouts: watch::Sender<Whereabouts>,
     pub(crate) waits: watch::Receiver<Waits>,
 }
 
@@ -70,6 +71,7 @@ impl Reporter {
     /// Looks, and tells, for ever. `seen` has what was last seen, `hand_over` the epoch that is to end for another cell.
     pub(crate) async fn run(mut self, seen: watch::Sender<Seen>, hand_over: watch::Sender<Option<Epoch>>) {
         let mut settings = Vec::new();
+        let mut logged = None;
         for round in 0_u32.. {
             let serves = {
                 let known = self.whereabouts.borrow();
@@ -120,7 +122,17 @@ impl Reporter {
                 sentinel: self.sentinel.clone(),
             };
             seen.send_replace(now);
-            match self.client.report_cell(&cell, RPC_DEADLINE).await {
+            let reported = self.client.report_cell(&cell, RPC_DEADLINE).await;
+            if let Err(WriterError::Refused { reason, .. }) = &reported
+                && let Some(why) = self.client.why_gone(*reason)
+            {
+                self.whereabouts.send_if_modified(Whereabouts::forget);
+                if logged.as_ref() != Some(&why) {
+                    tracing::error!("this cell serves no clients: {why}");
+                    logged = Some(why);
+                }
+            }
+            match reported {
                 Ok(epoch) => {
                     hand_over.send_if_modified(|asked| std::mem::replace(asked, epoch) != epoch);
                 }

@@ -57,6 +57,11 @@ impl Whereabouts {
         })
     }
 
+    /// Forgets the writer of a deleted journal, since a cell of another journal may take its address. Returns whether there was one.
+    pub(crate) fn forget(&mut self) -> bool {
+        self.writer.take().is_some()
+    }
+
     /// Takes note of a newer word; returns whether it is news.
     pub fn hear(&mut self, writer: Writer) -> bool {
         let seen = |w: &Writer| {

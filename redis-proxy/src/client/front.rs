@@ -6,6 +6,8 @@ use crate::config::Config;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Listener, Listeners, Prepare, Prepared};
+use redoubt_security::Caller;
+use redoubt_types::JournalName;
 use std::io;
 
 /// Listens wherever `config` says, over TLS with what `tls` shows. Returns what accepts clients that are ready for their first
@@ -29,10 +31,12 @@ pub async fn listen(
     for (at, tls) in plain.into_iter().chain(secure) {
         let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
-        all.push(match prepare(config.proxy_protocol, tls.cloned()) {
-            Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
-            None => listener,
-        });
+        all.push(
+            match prepare(config.proxy_protocol, tls.cloned(), config.journal.clone()) {
+                Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
+                None => listener,
+            },
+        );
     }
     if let Some(port) = peer_port {
         let at = &port.address;
@@ -47,18 +51,22 @@ pub async fn listen(
 }
 
 /// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
-fn prepare(header: bool, tls: Option<TlsServer>) -> Option<Prepare> {
+fn prepare(header: bool, tls: Option<TlsServer>, journal: JournalName) -> Option<Prepare> {
     if !header && tls.is_none() {
         return None;
     }
     Some(Box::new(move |mut conn, mut peer| {
-        let tls = tls.clone();
+        let (tls, journal) = (tls.clone(), journal.clone());
         Box::pin(async move {
             if header && let Some(client) = read_header(&mut conn).await? {
                 peer = client.to_string();
             }
             let conn = match tls {
-                Some(tls) => tls.accept(conn).await?,
+                Some(tls) => {
+                    let (conn, shown) = tls.accept_known(conn).await?;
+                    Caller::check_limit(shown.as_deref(), journal.as_str())?;
+                    conn
+                }
                 None => conn,
             };
             Ok((conn, peer))

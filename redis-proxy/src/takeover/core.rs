@@ -96,6 +96,7 @@ impl Takeover {
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         match (phase, event) {
             (_, Event::Fenced(why)) => self.wait(RETRY_MIN, format!("fenced: {why}")),
+            (_, Event::JournalGone(why)) => self.refuse(format!("{why}. The server is left as it is")),
             (Phase::Serving(run_id), Event::Ended { reason, served }) => self.ended(run_id, reason, served),
             (Phase::Releasing(why, refused), _) => self.park(why, refused),
             (Phase::Looking, Event::Looked(look)) => self.looked(look),

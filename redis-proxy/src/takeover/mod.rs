@@ -142,7 +142,7 @@ impl Cell {
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),
             sentinel: self.config.sentinel_at(),
-            whereabouts: whereabouts.clone(),
+            whereabouts: self.whereabouts.clone(),
             waits: waits.clone(),
         };
         let reports = reporter.run(seen, self.hand_over.clone());
@@ -191,7 +191,7 @@ impl Cell {
 
     /// Gives back what the last process on this machine had when it died.
     async fn end_predecessor(&mut self) {
-        let Some((will, left)) = Will::open(&self.env, &self.config.aside_dir) else {
+        let Some((will, left)) = Will::open(&self.env, &self.config.aside_dir, &self.config.journal) else {
             return;
         };
         self.will = Some(will);

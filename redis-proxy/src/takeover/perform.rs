@@ -8,7 +8,7 @@ use crate::capture::link::{AttachError, Link, Target};
 use crate::capture::overlap::{self, OverlapError};
 use crate::config::Config;
 use crate::upstream::Upstream;
-use redoubt_client::{Client, WriterError};
+use redoubt_client::{Client, ClientError, WriterError};
 use redoubt_env::{Env, planted};
 use redoubt_types::{HolderId, Offset, RunId};
 use std::path::PathBuf;
@@ -87,6 +87,10 @@ impl Performer {
                     lineage: d.lineage,
                     tail: d.position.tail,
                 })),
+                Err(e @ ClientError::Refused { reason, .. }) => self
+                    .client
+                    .why_gone(reason)
+                    .map_or_else(|| Event::Failed(e.to_string()), Event::JournalGone),
                 Err(e) => Event::Failed(e.to_string()),
             },
             Action::Prepare(run_id) => done(self.server.prepare(run_id).await),

@@ -6,7 +6,7 @@
 
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Mode, read_small};
-use redoubt_types::{Epoch, HolderId};
+use redoubt_types::{Epoch, HolderId, JournalName};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
@@ -42,8 +42,12 @@ fn read(env: &Env, path: &Path) -> Option<String> {
 impl Will {
     /// Locks the file in `dir`. Returns what the last process here had, too, if it is certain that it has died. `None` when the file can't be
     /// locked: another proxy uses it, or this one may not write there.
-    pub(super) fn open(env: &Env, dir: &Path) -> Option<(Will, Option<Had>)> {
-        let path = dir.join(FILE);
+    pub(super) fn open(env: &Env, dir: &Path, journal: &JournalName) -> Option<(Will, Option<Had>)> {
+        // Cells of different journals may share the directory.
+        let path = match journal.is_default() {
+            true => dir.join(FILE),
+            false => dir.join(format!("{FILE}.{journal}")),
+        };
         let (lock, [device, number]) = env.files().lock_file(&path).ok()?;
         let seal = format!("{} {device}:{number}", read(env, Path::new(BOOT_ID))?.trim());
         let left = read(env, &path).and_then(|text| {
@@ -84,15 +88,18 @@ mod tests {
     #[test]
     fn h18_only_who_died_leaves_something() {
         let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
+        let journal = JournalName::default();
         let had = Had {
             epoch: Epoch::new(7).unwrap(),
             holder: HolderId::new(9).unwrap(),
             served: true,
         };
-        let (will, left) = Will::open(&env, dir.path()).unwrap();
+        let (will, left) = Will::open(&env, dir.path(), &journal).unwrap();
         assert_eq!(left, None);
         will.write(had);
-        assert!(Will::open(&env, dir.path()).is_none(), "it lives");
+        assert!(Will::open(&env, dir.path(), &journal).is_none(), "it lives");
+        let other = JournalName::parse("orders").unwrap();
+        assert_eq!(Will::open(&env, dir.path(), &other).unwrap().1, None);
         // Nor does a copy say anything, however free it is.
         let copy = tempfile::tempdir().unwrap();
         let made = env
@@ -101,15 +108,15 @@ mod tests {
             .unwrap();
         let text = read(&env, &dir.path().join(FILE)).unwrap();
         made.write_at(&[IoSlice::new(text.as_bytes())], 0).unwrap();
-        assert_eq!(Will::open(&env, copy.path()).unwrap().1, None);
+        assert_eq!(Will::open(&env, copy.path(), &journal).unwrap().1, None);
         drop(will);
-        let (mut will, left) = Will::open(&env, dir.path()).unwrap();
+        let (mut will, left) = Will::open(&env, dir.path(), &journal).unwrap();
         assert_eq!(left, Some(had));
         will.seal = will.seal.replacen('-', "0", 1);
         will.write(had);
         drop(will);
         assert_eq!(
-            Will::open(&env, dir.path()).unwrap().1,
+            Will::open(&env, dir.path(), &journal).unwrap().1,
             None,
             "the machine was started since"
         );

@@ -125,6 +125,8 @@ pub enum Event {
     Failed(String),
     /// The journal refused the action, and would again.
     Refused(String),
+    /// The named journal does not exist, or is not the one that this process knew.
+    JournalGone(String),
     /// The session ended.
     Ended {
         /// Why.

@@ -17,7 +17,7 @@ use redoubt_resp::psync::{
     HandshakeError, MasterHandshake, PsyncAnswer, PsyncAsk, PsyncRequest, ReplicaAcks, answer,
 };
 use redoubt_types::limits::HANDSHAKE_REQUEST_BYTES_MAX;
-use redoubt_types::{LineageStep, Offset};
+use redoubt_types::{Lineage, LineageStep, Offset};
 use std::future::{Future, pending};
 use std::io;
 use std::pin::pin;
@@ -251,6 +251,7 @@ async fn give_answer(
             tracing::info!(address, %replid, offset, bytes, "feeding it from the base");
         }
         Some(full) => {
+            warn_of_foreign_data(replica, &asked.ask, &lineage);
             let bytes = full.bytes();
             tracing::info!(address, %replid, offset, bytes, tail, full_syncs, asked = ?asked.ask, "full sync");
         }
@@ -261,6 +262,17 @@ async fn give_answer(
         LinkPlan::new(lineage, from, shared.span.as_ref().map(|span| span.end)),
         full,
     ))
+}
+
+/// Warns when a base replaces data that this journal never had, such as that of a deleted journal of the same name.
+fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
+    if let PsyncAsk::Partial { replid, held } = ask
+        && *held > Offset::ZERO
+        && lineage.steps().all(|step| step.replid != *replid)
+    {
+        let (address, journal) = (&replica.address, replica.shared.client.journal());
+        tracing::warn!(address, %replid, "the replica's data is not from journal {journal}, and is overwritten");
+    }
 }
 
 /// Sends the replica away without making it forget what it holds: after `-NOMASTERLINK` a stock replica

@@ -5,7 +5,9 @@ use crate::error::Error;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ServerFiles, TlsServer};
 use redoubt_env::net::{Listener, Prepare, Prepared, host_of, is_loopback};
+use redoubt_security::Caller;
 use redoubt_security::limits::{LOBBY_MAX, Limited, Lobby, PortOptions, Protocol};
+use redoubt_types::JournalName;
 use std::sync::Arc;
 
 /// Listens on `address` without TLS.
@@ -22,6 +24,7 @@ pub(super) async fn listen_with_tls(
     env: &Env,
     address: &str,
     files: ServerFiles,
+    journal: JournalName,
     ports: &PortOptions,
 ) -> Result<Box<dyn Listener>, Error> {
     if files.client_ca.is_none() {
@@ -35,10 +38,12 @@ pub(super) async fn listen_with_tls(
     let lobby = Lobby::new(env, LOBBY_MAX);
     let prepare: Prepare = Box::new(move |conn, peer| {
         let (ticket, mut eviction) = lobby.enter(&peer);
-        let accepting = server.accept(conn);
+        let (accepting, journal) = (server.accept_known(conn), journal.clone());
         Box::pin(async move {
             let _ticket = ticket;
-            Ok((eviction.race(accepting).await??, peer))
+            let (conn, shown) = eviction.race(accepting).await??;
+            Caller::check_limit(shown.as_deref(), journal.as_str())?;
+            Ok((conn, peer))
         })
     });
     let inner = bind(env, address).await?;

@@ -124,7 +124,7 @@ impl Replay {
             listeners.push(listen_on(&env, &listen, &ports).await?);
         }
         if let Some((listen, files)) = tls {
-            listeners.push(listen_with_tls(&env, &listen, files, &ports).await?);
+            listeners.push(listen_with_tls(&env, &listen, files, journal.clone(), &ports).await?);
         }
         if listeners.is_empty() {
             return Err(Error::Nowhere);

@@ -66,7 +66,7 @@ pub(super) async fn page(client: Client, progress: Progress, target: String) -> 
         "Commands that were applied in client mode",
         applied.commands,
     );
-    page
+    page.of_journal(client.journal())
 }
 
 /// Tells it for ever.

@@ -18,7 +18,14 @@ pub(crate) async fn confirmed(env: &Env, client: &Client, endpoints: &[String]) 
                 // Once per reason, not once per attempt.
                 let text = e.to_string();
                 if text != told {
-                    tracing::warn!("no quorum-confirmed tail yet: {text}");
+                    let gone = match e {
+                        ClientError::Refused { reason, .. } => client.why_gone(reason),
+                        _ => None,
+                    };
+                    match gone {
+                        Some(why) => tracing::error!("{why}. The servers are not fed, and keep their data"),
+                        None => tracing::warn!("no quorum-confirmed tail yet: {text}"),
+                    }
                     told = text;
                 }
             }

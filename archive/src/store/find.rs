@@ -1,0 +1,69 @@
+//! Finds one journal's archive among all that share a URL.
+
+use super::{Archive, ArchiveError, Shelf, failed};
+use futures_util::StreamExt;
+use object_store::path::Path;
+use redoubt_types::{ClusterId, JournalName};
+use std::collections::BTreeSet;
+
+/// Listings that run at the same time.
+const LISTINGS_MAX: usize = 16;
+
+impl Archive {
+    /// The archive of `journal` of the only cluster that there is one of, or of `cluster`.
+    ///
+    /// # Errors
+    /// [`ArchiveError`], also when there is none.
+    pub async fn find(
+        &self,
+        cluster: Option<ClusterId>,
+        journal: &JournalName,
+    ) -> Result<Shelf, ArchiveError> {
+        let clusters = match cluster {
+            Some(cluster) => vec![cluster],
+            None => self.clusters_of(journal).await?,
+        };
+        match clusters[..] {
+            [] => Err(ArchiveError::Nothing(self.url.clone())),
+            [one] => Ok(self.of(one, journal)),
+            _ => {
+                let names: Vec<_> = clusters.iter().map(ToString::to_string).collect();
+                Err(ArchiveError::Several(names.join(", ")))
+            }
+        }
+    }
+
+    /// The clusters that have archived a journal of this name. Every named journal has its own cluster id.
+    async fn clusters_of(&self, journal: &JournalName) -> Result<Vec<ClusterId>, ArchiveError> {
+        let listings = self.clusters().await?.into_iter().map(|cluster| async move {
+            let of = self.root.clone().join(cluster.to_string());
+            (cluster, self.store.list_with_delimiter(Some(&of)).await)
+        });
+        let mut listings = futures_util::stream::iter(listings).buffered(LISTINGS_MAX);
+        let (mut found, mut others) = (Vec::new(), BTreeSet::new());
+        while let Some((cluster, listed)) = listings.next().await {
+            let listed = listed.map_err(failed(format!("list {}", self.url)))?;
+            for name in listed.common_prefixes.iter().filter_map(Path::filename) {
+                if name == journal.as_str() {
+                    found.push(cluster);
+                } else {
+                    others.insert(name.to_owned());
+                }
+            }
+        }
+        if found.is_empty() && !others.is_empty() {
+            let (url, others) = (&self.url, Vec::from_iter(others).join(", "));
+            return Err(ArchiveError::Nothing(format!(
+                "{url} for journal {journal}; choose one with --journal: {others}"
+            )));
+        }
+        Ok(found)
+    }
+
+    async fn clusters(&self) -> Result<Vec<ClusterId>, ArchiveError> {
+        let listed = self.store.list_with_delimiter(Some(&self.root)).await;
+        let listed = listed.map_err(failed(format!("list {}", self.url)))?;
+        let named = |path: &Path| path.filename().and_then(|name| name.parse().ok());
+        Ok(listed.common_prefixes.iter().filter_map(named).collect())
+    }
+}

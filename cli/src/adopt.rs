@@ -46,10 +46,13 @@ pub(crate) async fn run(
         }
         _ => Failure::failed(e.to_string()),
     })?;
-    output::line(&format!(
-        "{} serves {address} from offset {} on: what it acknowledges is durable",
-        adopted.by, adopted.at
-    ));
+    output::line_about(
+        client.journal(),
+        &format!(
+            "{} serves {address} from offset {} on: what it acknowledges is durable",
+            adopted.by, adopted.at
+        ),
+    );
     output::note(
         "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/adoption.md",
     );

@@ -37,6 +37,9 @@ fn failure(error: &ArchiveError) -> Failure {
 /// What can be restored. Offsets and sizes are bytes.
 #[derive(Debug, Serialize)]
 struct Listed {
+    /// Absent for `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<String>,
     cluster: String,
     /// Any moment from here on.
     from: u64,
@@ -101,6 +104,7 @@ pub(crate) async fn list(of: Archived) -> Result<(), Failure> {
     let shelf = find(&of.url, of.cluster, &of.journal).await?;
     let found = Contents::look(&shelf).await.map_err(|e| failure(&e))?;
     let listed = Listed {
+        journal: output::name_of(&of.journal),
         cluster: found.last.cluster.to_string(),
         from: found.beginning.at.get(),
         to: found.last.end.at.get(),
@@ -113,14 +117,14 @@ pub(crate) async fn list(of: Archived) -> Result<(), Failure> {
     match of.output {
         Output::Json => checks::json(&listed),
         Output::Table => {
-            print(&listed);
+            print(&of.journal, &listed);
             Ok(())
         }
     }
 }
 
-fn print(listed: &Listed) {
-    output::line(&format!("cluster {}", listed.cluster));
+fn print(journal: &JournalName, listed: &Listed) {
+    output::line_about(journal, &format!("cluster {}", listed.cluster));
     // Without a base nothing begins but at the very first byte.
     let from = match (listed.from, listed.bases.first()) {
         (0, _) => "the first byte".to_owned(),
@@ -161,6 +165,9 @@ fn print(listed: &Listed) {
 /// What a verification found. Offsets and sizes are bytes.
 #[derive(Debug, Serialize)]
 struct Checked {
+    /// Absent for `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<String>,
     whole: bool,
     bytes: u64,
     objects: u64,
@@ -185,6 +192,7 @@ pub(crate) async fn verify(env: &Env, of: Archived) -> Result<(), Failure> {
     bar.finish_and_clear();
     let found = read.map_err(unchecked)?;
     let checked = Checked {
+        journal: output::name_of(&of.journal),
         whole: found.damage.is_empty(),
         bytes: found.bytes,
         objects: found.spans,
@@ -197,10 +205,13 @@ pub(crate) async fn verify(env: &Env, of: Archived) -> Result<(), Failure> {
     match of.output {
         Output::Json => checks::json(&checked)?,
         Output::Table => {
-            output::line(&format!(
-                "the journal from offset {} to {} in {} objects, and {} bases: {} bytes",
-                checked.from, checked.to, checked.objects, checked.bases, checked.bytes
-            ));
+            output::line_about(
+                &of.journal,
+                &format!(
+                    "the journal from offset {} to {} in {} objects, and {} bases: {} bytes",
+                    checked.from, checked.to, checked.objects, checked.bases, checked.bytes
+                ),
+            );
             for gap in &checked.gaps {
                 output::line(&format!("  never archived: offsets {} to {}", gap.from, gap.to));
             }

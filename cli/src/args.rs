@@ -1,10 +1,14 @@
 //! The command line.
 
+mod certs;
 mod dev;
+mod journal;
 mod member;
 mod recover;
 
+pub(crate) use certs::Certs;
 pub(crate) use dev::DevCommand;
+pub(crate) use journal::{Deletion, JournalCommand, Limits};
 pub(crate) use member::MemberCommand;
 pub(crate) use recover::Recover;
 
@@ -148,7 +152,7 @@ pub(crate) enum Command {
     ///
     /// Exit codes: 0 whole; 1 damaged; 2 not all could be checked.
     Verify {
-        /// The directory, as the node's --dir.
+        /// The directory, as the node's --dir. All journals in it are checked.
         #[arg(required_unless_present = "endpoints", conflicts_with = "endpoints")]
         path: Option<PathBuf>,
         /// The nodes of the running cluster.
@@ -168,6 +172,11 @@ pub(crate) enum Command {
         /// How long to wait for all nodes to answer.
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
         timeout: Duration,
+    },
+    /// Create, list, limit and delete journals: one set of nodes carries a journal for each master.
+    Journal {
+        #[command(subcommand)]
+        command: JournalCommand,
     },
     /// Change who is a member of the cluster.
     Member {
@@ -223,29 +232,6 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: DevCommand,
     },
-}
-
-/// Which certificates are made.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Certs {
-    /// Where to.
-    #[arg(value_name = "DIRECTORY")]
-    pub(crate) dir: PathBuf,
-    /// For a journal node, by all names and addresses that others reach it at, such as journal-1.example,10.0.0.3 (can be repeated).
-    #[arg(long, value_name = "HOST,…")]
-    pub(crate) node: Vec<String>,
-    /// For a cell: its proxy and its replay, which write the journal (can be repeated).
-    #[arg(long, value_name = "HOST,…")]
-    pub(crate) cell: Vec<String>,
-    /// For whoever only reads, such as a replay in client mode (can be repeated).
-    #[arg(long, value_name = "NAME")]
-    pub(crate) reader: Vec<String>,
-    /// For a person who may do everything (can be repeated) [default: admin, if the authority is new].
-    #[arg(long, value_name = "NAME")]
-    pub(crate) admin: Vec<String>,
-    /// For how many days.
-    #[arg(long, value_name = "N", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=7300))]
-    pub(crate) days: u32,
 }
 
 /// A moment of the past.

@@ -6,6 +6,7 @@ use crate::{output, plain_files};
 use redoubt_env::Env;
 use redoubt_env::files::write_private;
 use redoubt_security::{Authority, AuthorityError, ClusterTls, Pem, Role, Subject};
+use redoubt_types::JournalName;
 use std::io;
 use std::path::Path;
 use time::OffsetDateTime;
@@ -24,19 +25,26 @@ const KEY: &str = "key.pem";
 /// When an authority that is there can't be used, or files can't be written.
 pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
     let (authority, is_new) = authority(env, &asked.dir)?;
-    let mut subjects = subjects(asked);
+    let journals: Vec<_> = asked.journals.iter().map(JournalName::as_str).collect();
+    let mut subjects: Vec<_> = subjects(asked).into_iter().map(|s| (s, &journals[..])).collect();
     if is_new && asked.admin.is_empty() {
-        subjects.push(subject(Role::Admin, "admin", asked.days));
+        subjects.push((subject(Role::Admin, "admin", asked.days), &[]));
     }
     if subjects.is_empty() {
         return Err(Failure::failed(
             "the authority is there already, and nobody was named: say --node, --cell, --reader or --admin",
         ));
     }
-    for subject in &subjects {
-        sign(env, &asked.dir, &authority, subject)?;
+    for (mut subject, journals) in subjects {
+        let mut role = subject.role.to_string();
+        if let Some(first) = journals.first() {
+            // Cells of different journals may share a host, and must not overwrite each other's files.
+            subject.name = format!("{}@{first}", subject.name);
+            role = format!("{role} of {}", journals.join(", "));
+        }
+        sign(env, &asked.dir, &authority, &subject, journals)?;
         let made = asked.dir.join(&subject.name);
-        output::line(&format!("{}  {}", made.display(), subject.role));
+        output::line(&format!("{}  {role}", made.display()));
     }
     Ok(())
 }
@@ -109,8 +117,14 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
     Ok((authority, is_new))
 }
 
-fn sign(env: &Env, dir: &Path, authority: &Authority, subject: &Subject) -> Result<(), Failure> {
-    let signed = authority.sign(subject, now(env));
+fn sign(
+    env: &Env,
+    dir: &Path,
+    authority: &Authority,
+    subject: &Subject,
+    journals: &[&str],
+) -> Result<(), Failure> {
+    let signed = authority.sign_limited(subject, journals, now(env));
     let signed = signed.map_err(|e| Failure::failed(format!("no certificate for {}: {e}", subject.name)))?;
     let own = dir.join(&subject.name);
     env.files()
@@ -163,7 +177,7 @@ pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<Own, Failure> {
             hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
             days: 3650,
         };
-        sign(env, dir, &authority, &subject)?;
+        sign(env, dir, &authority, &subject, &[])?;
         let own = dir.join(name);
         Ok::<_, Failure>(ClusterTls {
             cluster_ca: Some(own.join(CA)),

@@ -30,7 +30,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         e => unavailable(&e),
     })?;
     if timeout.is_zero() {
-        output::line("a fold is asked for");
+        output::line_about(client.journal(), "a fold is asked for");
         return Ok(());
     }
     let until = env.now().plus(timeout);
@@ -78,13 +78,16 @@ async fn done(client: &Client, old: Option<BaseName>) -> bool {
     };
     match journal.base {
         Some(base) if Some(base.name) != old => {
-            output::line(&format!(
-                "the journal's base stands at offset {}: {} keys, {} bytes of RDB by {}",
-                base.at(),
-                base.keys,
-                base.bytes,
-                base.server
-            ));
+            output::line_about(
+                client.journal(),
+                &format!(
+                    "the journal's base stands at offset {}: {} keys, {} bytes of RDB by {}",
+                    base.at(),
+                    base.keys,
+                    base.bytes,
+                    base.server
+                ),
+            );
             true
         }
         _ => false,

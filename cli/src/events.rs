@@ -14,6 +14,9 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// An event, as `--output json` has it: one object a line.
 #[derive(Serialize)]
 struct Told {
+    /// Absent for `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<String>,
     number: u64,
     time: String,
     epoch: Option<u64>,
@@ -58,19 +61,21 @@ fn said(what: &Happened) -> (&'static str, Option<&str>, String) {
     }
 }
 
-fn line(event: &JournalEvent, output: Output) -> String {
+fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String {
     let (name, cell, message) = said(&event.what);
     let epoch = event.epoch.map(|e| e.get());
     match output {
         Output::Table => {
             let epoch = epoch.map_or("-".to_owned(), |e| e.to_string());
+            let journal = journal.map_or_else(String::new, |name| format!("  journal {name}"));
             format!(
-                "{}  epoch {epoch}  offset {}  {message}",
+                "{}{journal}  epoch {epoch}  offset {}  {message}",
                 wall::shown(event.at),
                 event.offset
             )
         }
         Output::Json => serde_json::to_string(&Told {
+            journal,
             number: event.number,
             time: wall::shown(event.at),
             epoch,
@@ -94,7 +99,7 @@ pub(crate) async fn run(env: &Env, client: &Client, follow: bool, output: Output
             .events(last, follow, |event| {
                 last = event.number;
                 was_told = true;
-                output::line(&line(&event, output));
+                output::line(&line(output::name_of(client.journal()), &event, output));
                 true
             })
             .await;

@@ -33,7 +33,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
                 // The leader hands over only to another cell. If the named one serves, there is nothing to do.
                 return match serving_cell(client).await {
                     Some(name) if to == Some(name.as_str()) => {
-                        output::line(&format!("{name} serves"));
+                        output::line_about(client.journal(), &format!("{name} serves"));
                         Ok(())
                     }
                     _ => Err(Failure::failed(message)),
@@ -64,7 +64,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
             writer.holder_name, next.name
         )));
     }
-    output::line(&format!("{} serves", writer.holder_name));
+    output::line_about(client.journal(), &format!("{} serves", writer.holder_name));
     Ok(())
 }
 

@@ -14,6 +14,7 @@ mod duration;
 mod events;
 mod failover;
 mod failure;
+mod journal;
 mod member;
 mod output;
 mod plain_files;
@@ -179,7 +180,10 @@ async fn run(env: &Env, command: Command) -> Result<(), Failure> {
             };
             verify::cluster::run(&client(env, journal), &endpoints, output).await
         }
-        Command::Bootstrap { journal, timeout } => bootstrap::run(&client(env, journal), timeout).await,
+        Command::Bootstrap { journal, timeout } => {
+            bootstrap::run(&client(env, journal::default_of(env, journal).await?), timeout).await
+        }
+        Command::Journal { command } => journal::run(env, command).await,
         Command::Member { command } => member::run(env, command).await,
         Command::Recover(asked) => recover::run(env, asked).await,
         Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,

@@ -21,7 +21,10 @@ const STEP_EVERY: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 /// When that can't be, or is not done in time: then it can be gone on with.
-pub(crate) async fn run(env: &Env, command: MemberCommand) -> Result<(), Failure> {
+pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Failure> {
+    // The members of all journals follow those of `default`.
+    let journal = command.journal_mut();
+    *journal = crate::journal::default_of(env, journal.clone()).await?;
     match command {
         MemberCommand::List { journal, output } => list(&client(env, journal), output).await,
         MemberCommand::Add {
@@ -169,7 +172,7 @@ async fn go_on(
             Ok(Replacing::Done) => return Ok(()),
             Ok(Replacing::GoesOn(how_far)) => how_far,
             Err(WriterError::Refused {
-                reason: Reason::Invalid | Reason::WrongCluster,
+                reason: Reason::Invalid | Reason::WrongCluster | Reason::Forbidden,
                 message,
                 ..
             }) => return Err(Failure::failed(format!("{not_done}: {message}"))),

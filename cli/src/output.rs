@@ -5,7 +5,7 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
 use console::Term;
 use redoubt_env::Env;
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, JournalName};
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -24,6 +24,19 @@ pub(crate) fn line(text: &str) {
     let mut out = io::stdout().lock();
     drop(writeln!(out, "{text}"));
     drop(out.flush());
+}
+
+/// A line to stdout about one journal. It begins with the name, except for `default`.
+pub(crate) fn line_about(journal: &JournalName, text: &str) {
+    match name_of(journal) {
+        Some(name) => line(&format!("journal {name}: {text}")),
+        None => line(text),
+    }
+}
+
+/// The name that output shows: none for `default`.
+pub(crate) fn name_of(journal: &JournalName) -> Option<String> {
+    (!journal.is_default()).then(|| journal.to_string())
 }
 
 /// A line to stderr.
@@ -94,4 +107,16 @@ pub(crate) fn fitted(table: &Table, columns: Option<u16>) -> String {
         .map(|l| l.trim_end().to_owned())
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+/// Bytes as people read them.
+pub(crate) fn size(bytes: u64) -> String {
+    const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
+    let mut whole = bytes;
+    let mut unit = 0;
+    while whole >= 10 * 1024 && unit + 1 < UNITS.len() {
+        whole /= 1024;
+        unit += 1;
+    }
+    format!("{whole} {}", UNITS[unit])
 }

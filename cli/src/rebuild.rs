@@ -35,9 +35,9 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
     };
     tokio::select! {
         biased;
-        done = rebuild(env.clone(), client, &into, moment, progress) => match done {
+        done = rebuild(env.clone(), client.clone(), &into, moment, progress) => match done {
             Ok(report) => {
-                output::line(&format!(
+                output::line_about(client.journal(), &format!(
                     "{into} equals the journal up to offset {} (replid {}{}): {} keys",
                     report.at,
                     report.replid,

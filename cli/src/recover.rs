@@ -1,15 +1,19 @@
 //! `redoubt recover`: what is left of a cluster whose majority is lost for good, and a new cluster out of it.
 
+mod named;
+
 use crate::args::Recover;
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::verify::{advance, bar, json};
 use crate::wall;
 use futures_util::future::join_all;
+use named::NamedJournal;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
 use redoubt_journal::segment::{OpenError, Salvage};
+use redoubt_journal::verify::NamedCopy;
 use redoubt_types::{JournalName, NodeId};
 use serde::Serialize;
 use std::io::ErrorKind;
@@ -20,13 +24,16 @@ use std::time::Duration;
 const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// What is printed. Offsets are bytes.
-#[derive(Debug, Serialize)]
+#[derive(Serialize)]
 struct View {
     directories: Vec<Directory>,
     /// The directory that lost least; null when the first was made a new cluster before, and can't be compared.
     furthest: Option<String>,
     /// The new cluster; null when none was made.
     new_cluster: Option<String>,
+    /// The named journals. The other fields are about `default`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    journals: Vec<NamedJournal>,
 }
 
 #[derive(Debug, Serialize)]
@@ -115,61 +122,24 @@ pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
         Err(_) if is_done => None,
         Err(why) => return Err(Failure::failed(why)),
     };
+    let catalog = NamedCopy::all_in(env, &asked.dirs[0]).map_err(|e| refused(&asked.dirs[0], &e.into()))?;
+    let catalog = catalog.into_iter().map(|copy| (copy.number, copy.name)).collect();
     let paths = asked.dirs.iter().zip(&survivors);
     let mut view = View {
         directories: paths.map(|(path, s)| Directory::of(path, s)).collect(),
         furthest: best.map(|best| asked.dirs[best].display().to_string()),
         new_cluster: None,
+        journals: named::read_all(env, &asked.dirs, &catalog)?,
     };
-    if asked.output == Output::Table {
-        view.directories.iter().for_each(print);
-        if let (Some(path), true) = (&view.furthest, asked.dirs.len() > 1) {
-            output::line(&format!(
-                "{path} lost least: it has all that the others have of what was acknowledged"
-            ));
-        }
-    }
     let best = best.unwrap_or_default();
-    if !asked.force_new_cluster {
-        return match asked.output {
-            Output::Json => json(&view),
-            Output::Table => {
-                print_loss(&survivors[best]);
-                output::line(
-                    "nothing was changed; --force-new-cluster makes a new cluster of one node out of it",
-                );
-                Ok(())
-            }
-        };
+    if asked.output == Output::Table {
+        print_found(&view, &asked.dirs[best]);
     }
-    let (dir, survivor) = (&asked.dirs[0], &survivors[0]);
-    if is_done {
-        let text = format!("{} needs no other node to vote: start it as ever", survivor.name);
-        output::note(&text);
-        view.new_cluster = Some(survivor.cluster.to_string());
-    } else {
-        let doubts = refuse_needless(env, survivor).await?;
-        refuse_damaged(dir, survivor)?;
-        if !asked.accept_loss {
-            refuse_loss(&view, best, is_majority(&survivors), doubts)?;
-        }
-        let address = asked.address.as_deref().or_else(|| survivor.address());
-        let address = address.ok_or_else(|| {
-            Failure::failed(format!(
-                "{} was no member any more: say where it will listen (--address)",
-                survivor.name
-            ))
-        })?;
-        let made = survivor.make_new_cluster(env, dir, address);
-        let made = made.map_err(|e| refused(dir, &e))?;
-        view.new_cluster = Some(made.to_string());
-        if asked.output == Output::Table {
-            print_loss(survivor);
-            output::line(&format!(
-                "{} is cluster {made} by now, alone. Start it as ever, at {address}, then take in new nodes: redoubt member add HOST:PORT",
-                survivor.name
-            ));
-        }
+    if asked.force_new_cluster {
+        force(env, &asked, &survivors, best, &mut view).await?;
+    } else if asked.output == Output::Table {
+        print_losses(&view, &survivors[best]);
+        output::line("nothing was changed; --force-new-cluster makes a new cluster of one node out of it");
     }
     match asked.output {
         Output::Json => json(&view),
@@ -177,7 +147,101 @@ pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
     }
 }
 
+/// Makes each journal of the first directory a cluster of its own. All checks come before the first write.
+async fn force(
+    env: &Env,
+    asked: &Recover,
+    survivors: &[Survivor],
+    best: usize,
+    view: &mut View,
+) -> Result<(), Failure> {
+    let (dir, survivor) = (&asked.dirs[0], &survivors[0]);
+    let is_done = survivor.is_alone() && !view.journals.iter().any(NamedJournal::is_pending);
+    if !is_done {
+        let doubts = refuse_needless(env, survivor).await?;
+        refuse_damaged(dir, survivor)?;
+        view.journals.iter().try_for_each(NamedJournal::refuse_damaged)?;
+        if !asked.accept_loss {
+            refuse_loss(view, best, is_majority(survivors), doubts)?;
+        }
+    }
+    let address = asked.address.as_deref().or_else(|| survivor.address());
+    let address = address.ok_or_else(|| {
+        Failure::failed(format!(
+            "{} was no member any more: say where it will listen (--address)",
+            survivor.name
+        ))
+    })?;
+    // `default` comes last: a repeated command needs its old members for the checks above.
+    view.journals
+        .iter_mut()
+        .try_for_each(|journal| journal.renew(address))?;
+    let made = match survivor.is_alone() {
+        true => survivor.cluster,
+        false => survivor
+            .make_new_cluster(env, dir, address)
+            .map_err(|e| refused(dir, &e))?,
+    };
+    view.new_cluster = Some(made.to_string());
+    if is_done {
+        output::note(&format!(
+            "{} needs no other node to vote: start it as ever",
+            survivor.name
+        ));
+    } else if asked.output == Output::Table {
+        print_losses(view, survivor);
+        output::line(&format!(
+            "{} is cluster {made} by now, alone. Start it as ever, at {address}, then take in new nodes: redoubt member add HOST:PORT",
+            survivor.name
+        ));
+    }
+    Ok(())
+}
+
+fn print_found(view: &View, best: &Path) {
+    let compares = view.directories.len() > 1;
+    view.directories.iter().for_each(print);
+    view.journals
+        .iter()
+        .for_each(|journal| journal.print_copies(compares));
+    let Some(path) = view.furthest.as_ref().filter(|_| compares) else {
+        return;
+    };
+    output::line(
+        &match view.journals.iter().all(|journal| journal.is_complete_in(best)) {
+            true => format!("{path} lost least: it has all that the others have of what was acknowledged"),
+            false => format!(
+                "{path} lost least of journal default, but NOT of every journal. All journals are recovered from the first directory \
+             that you name: see docs/recovery.md"
+            ),
+        },
+    );
+}
+
+fn print_losses(view: &View, default: &Survivor) {
+    let name = if view.journals.is_empty() {
+        ""
+    } else {
+        "journal default: "
+    };
+    output::line(&format!("{name}{}", loss(default)));
+    for journal in &view.journals {
+        journal.print_outcome(&view.directories[0].path);
+    }
+}
+
 fn look_into(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
+    if let Some((whole, _)) = crate::verify::as_named_copy(dir) {
+        return Err(Failure::failed(format!(
+            "{} is one journal of a node, and all are recovered together: name {}",
+            dir.display(),
+            whole.display()
+        )));
+    }
+    read(env, dir).map_err(|e| refused(dir, &e))
+}
+
+fn read(env: &Env, dir: &Path) -> Result<Survivor, SurvivorError> {
     let bar = bar("reading");
     // What can't be listed is told when it is read.
     let of = Salvage::bytes_in(env, dir).unwrap_or_default();
@@ -187,7 +251,7 @@ fn look_into(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
         advance(&bar, bytes, of);
     });
     bar.finish_and_clear();
-    found.map_err(|e| refused(dir, &e))
+    found
 }
 
 fn refused(dir: &Path, error: &SurvivorError) -> Failure {
@@ -296,6 +360,11 @@ fn refuse_loss(view: &View, best: usize, is_majority: bool, doubts: Vec<String>)
             first.path
         ));
     }
+    why.extend(
+        view.journals
+            .iter()
+            .flat_map(|journal| journal.losses(&first.path)),
+    );
     if why.is_empty() {
         return Ok(());
     }
@@ -342,7 +411,7 @@ fn print(d: &Directory) {
 }
 
 /// What can be said of what is lost.
-fn print_loss(survivor: &Survivor) {
+fn loss(survivor: &Survivor) -> String {
     let pace = survivor.pace;
     let rate = match pace.seconds {
         0 => String::new(),
@@ -353,7 +422,5 @@ fn print_loss(survivor: &Survivor) {
         ),
     };
     let since = survivor.captured.map_or("that".to_owned(), wall::shown);
-    output::line(&format!(
-        "What the lost nodes acknowledged after {since} is lost. Nobody can say how much that was{rate}"
-    ));
+    format!("What the lost nodes acknowledged after {since} is lost. Nobody can say how much that was{rate}")
 }

@@ -35,7 +35,10 @@ pub(crate) async fn to_file(
         scratch,
     )
     .await?;
-    output::line(&format!("{}: {}", path.display(), said(&report)));
+    output::line_about(
+        client.journal(),
+        &format!("{}: {}", path.display(), said(&report)),
+    );
     Ok(())
 }
 
@@ -91,7 +94,10 @@ pub(crate) async fn into_use(
             return Err(Failure::killed(text));
         }
     };
-    output::line(&format!("{address}: {}, of {}", restored(&given), said(&report)));
+    output::line_about(
+        client.journal(),
+        &format!("{address}: {}, of {}", restored(&given), said(&report)),
+    );
     if given.lacks_module_data {
         output::note(
             "  a module keeps data beside all keys, which no client can write: that was not restored",
@@ -168,7 +174,10 @@ pub(crate) async fn export(
             .map_err(|e| io("write into", e))?;
     }
     env.files().sync_dir(&path).map_err(|e| io("write into", e))?;
-    output::line(&format!("{}: {}", path.display(), said(&report)));
+    output::line_about(
+        client.journal(),
+        &format!("{}: {}", path.display(), said(&report)),
+    );
     output::note(&format!(
         "  start a server with --appendonly yes --appenddirname {}, in the directory that holds it",
         path.file_name().unwrap_or_default().to_string_lossy()

@@ -58,6 +58,9 @@ pub(crate) struct Up {
     /// Journal nodes, an odd number [default: what DIR was made with, else 3].
     #[arg(long, value_name = "N")]
     journals: Option<u16>,
+    /// Masters on the same journal nodes, each with its own cells and replicas. Their journals are default, shard-2, shard-3, …
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    masters: u16,
     /// Replicas, besides the master.
     #[arg(long, value_name = "N", default_value_t = 1)]
     replicas: u16,
@@ -93,6 +96,7 @@ impl Up {
             journals: self.journals,
             replicas: self.replicas,
             cells: self.cells,
+            masters: self.masters,
             tls: self.tls,
             restart: self.restart,
             timeout: self.timeout,

@@ -80,3 +80,15 @@ pub(crate) enum MemberCommand {
         timeout: Duration,
     },
 }
+
+impl MemberCommand {
+    /// The nodes that the command is sent to.
+    pub(crate) fn journal_mut(&mut self) -> &mut Journal {
+        let (Self::List { journal, .. }
+        | Self::Add { journal, .. }
+        | Self::Remove { journal, .. }
+        | Self::Move { journal, .. }
+        | Self::Replace { journal, .. }) = self;
+        journal
+    }
+}

@@ -35,6 +35,9 @@ pub(crate) struct Component {
     /// The cell that it is of, such as `cell-1`; journal nodes are of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
+    /// The named journal that it serves. Absent for `default` and for journal nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) journal: Option<String>,
 }
 
 impl Cluster {
@@ -61,6 +64,7 @@ mod tests {
                     log: "/d/journal-1/journal-1.log".into(),
                     metrics: Some("127.0.0.1:7111".into()),
                     cell: None,
+                    journal: None,
                 },
                 Component {
                     name: "master-1".into(),
@@ -70,6 +74,7 @@ mod tests {
                     log: "/d/master-1/redis.log".into(),
                     metrics: None,
                     cell: Some("cell-1".into()),
+                    journal: None,
                 },
             ],
         };

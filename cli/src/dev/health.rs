@@ -4,10 +4,12 @@
 
 use super::layout::{Kind, Part, endpoints};
 use crate::redis;
-use redoubt_client::{Client, ClientConfig, Description};
+use futures_util::future::join_all;
+use redoubt_client::{Client, ClientConfig, ClientError, Description};
 use redoubt_env::Env;
 use redoubt_resp::info::{ReplicationInfo, Role, parse_replication, parse_server};
 use redoubt_types::{JournalName, Offset, RunId};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a component may take to answer one question.
@@ -24,6 +26,8 @@ pub(crate) struct Doctor {
     env: Env,
     parts: Vec<Part>,
     client: Client,
+    /// A client of each master's journal, including `default`.
+    journals: BTreeMap<JournalName, Client>,
 }
 
 /// What a redis-server says about itself.
@@ -40,16 +44,33 @@ impl Doctor {
             journal: JournalName::default(),
             cluster: None,
         };
+        let client = Client::new(env.clone(), config);
+        let mut journals = BTreeMap::from([(JournalName::default(), client.clone())]);
+        for part in parts {
+            journals
+                .entry(part.journal.clone())
+                .or_insert_with_key(|name| client.of_journal(name));
+        }
         Doctor {
             env: env.clone(),
             parts: parts.to_vec(),
-            client: Client::new(env.clone(), config),
+            client,
+            journals,
         }
     }
 
     /// The client of the cluster's journal.
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// The named journals that the cluster needs.
+    pub(crate) fn named_journals(&self) -> Vec<JournalName> {
+        self.journals
+            .keys()
+            .filter(|name| !name.is_default())
+            .cloned()
+            .collect()
     }
 
     /// The name of a component.
@@ -59,12 +80,22 @@ impl Doctor {
 
     /// The health of every component, in order.
     pub(crate) async fn examine(&self) -> Vec<Health> {
-        let journal = self
-            .client
-            .describe(DESCRIBE_WAIT)
-            .await
-            .map_err(|e| e.to_string());
-        futures_util::future::join_all(self.parts.iter().map(|part| self.examine_one(part, &journal))).await
+        let described = join_all(
+            self.journals
+                .values()
+                .map(|client| client.describe(DESCRIBE_WAIT)),
+        )
+        .await;
+        let described = described
+            .into_iter()
+            .map(|result| result.map_err(|e| e.to_string()));
+        let journals: BTreeMap<_, _> = self.journals.keys().zip(described).collect();
+        join_all(
+            self.parts
+                .iter()
+                .map(|part| self.examine_one(part, &journals[&part.journal])),
+        )
+        .await
     }
 
     async fn examine_one(&self, part: &Part, journal: &Result<Description, String>) -> Health {
@@ -80,7 +111,7 @@ impl Doctor {
             }
             Kind::Master => {
                 let (server, journal) = (self.server(part).await?, journal.as_ref().map_err(Clone::clone)?);
-                let is_standby = self.parts.iter().filter(|p| p.kind == Kind::Master).count() > 1
+                let is_standby = part.has_other_cells(&self.parts)
                     && journal.writer.serves()
                     && journal.writer.session.as_ref().map(|s| s.run_id) != Some(server.run_id);
                 match is_standby {
@@ -131,18 +162,23 @@ impl Doctor {
 
     /// Waits until every replica that answers holds all that the journal does.
     pub(crate) async fn replicas_have_all(&self) {
-        loop {
-            if let Ok(description) = self.client.describe(DESCRIBE_WAIT).await
-                && self.all_reached(description.position.tail).await
-            {
-                return;
+        for (name, client) in &self.journals {
+            loop {
+                match client.describe(DESCRIBE_WAIT).await {
+                    Ok(journal) if self.all_reached(name, journal.position.tail).await => break,
+                    Err(ClientError::Refused { reason, .. }) if client.why_gone(reason).is_some() => break,
+                    _ => self.env.sleep(Duration::from_millis(50)).await,
+                }
             }
-            self.env.sleep(Duration::from_millis(50)).await;
         }
     }
 
-    async fn all_reached(&self, tail: Offset) -> bool {
-        for part in self.parts.iter().filter(|p| p.kind == Kind::Replica) {
+    async fn all_reached(&self, journal: &JournalName, tail: Offset) -> bool {
+        for part in self
+            .parts
+            .iter()
+            .filter(|p| p.kind == Kind::Replica && p.journal == *journal)
+        {
             // One that does not answer is not fed either: it was stopped, or died.
             let Ok(server) = self.server(part).await else {
                 continue;

@@ -5,7 +5,11 @@
 //!
 //! A further cell has a master, a proxy and a replay of its own: at B+202 …, B+10 …, B+302 …, and its metrics beside its proxy's port. Proxies speak
 //! Sentinel's protocol then, three ports behind their own, and answer reads of a replica one further.
+//!
+//! With several masters, cells and replicas are numbered through, master by master. From the tenth cell on, each cell has ten ports of
+//! its own from B+400: the proxy's five, then the master's and the replay's.
 
+use redoubt_types::JournalName;
 use serde::{Deserialize, Serialize};
 
 /// `--port-base` when nothing is said.
@@ -20,6 +24,10 @@ const CELLS_MAX: u16 = 9;
 const REPLICAS_MAX: u16 = 80;
 /// The largest distance of a port from the base, with one cell.
 const PORT_SPAN: u16 = 301;
+/// Masters at most.
+const MASTERS_MAX: u16 = 100;
+/// The distance of the tenth cell's ports from the base.
+const FURTHER_CELLS_FROM: u16 = 400;
 
 /// What a component is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -88,6 +96,8 @@ pub(crate) struct Part {
     pub(crate) metrics_port: Option<u16>,
     /// The cell that it is of, from 1; `None` for journal nodes.
     pub(crate) cell: Option<u16>,
+    /// The journal that it serves. Journal nodes carry all, and have `default` here.
+    pub(crate) journal: JournalName,
 }
 
 impl Part {
@@ -106,6 +116,12 @@ impl Part {
         format!("127.0.0.1:{}", self.port + 4)
     }
 
+    /// Whether its journal has another cell among `all`.
+    pub(crate) fn has_other_cells(&self, all: &[Part]) -> bool {
+        all.iter()
+            .any(|p| p.kind == Kind::Master && p.journal == self.journal && p.cell != self.cell)
+    }
+
     /// The same of its metrics.
     pub(crate) fn metrics_address(&self) -> Option<String> {
         self.metrics_port.map(|port| format!("127.0.0.1:{port}"))
@@ -119,6 +135,7 @@ pub(crate) struct Layout {
     journals: u16,
     replicas: u16,
     cells: u16,
+    masters: u16,
 }
 
 impl Layout {
@@ -152,7 +169,31 @@ impl Layout {
             journals,
             replicas,
             cells,
+            masters: 1,
         })
+    }
+
+    /// The same nodes with several masters, each with its own journal, cells and replicas.
+    ///
+    /// # Errors
+    /// A sentence for the user.
+    pub(crate) fn with_masters(self, masters: u16) -> Result<Self, String> {
+        if masters == 0 || masters > MASTERS_MAX {
+            return Err(format!("--masters must be 1 to {MASTERS_MAX}, not {masters}"));
+        }
+        if masters * self.replicas > REPLICAS_MAX {
+            return Err(format!(
+                "all masters together can have {REPLICAS_MAX} replicas at most: lower --replicas"
+            ));
+        }
+        let [.., span] = cell_ports(masters * self.cells - 1);
+        if self.port_base.checked_add(span).is_none() {
+            return Err(format!(
+                "--port-base must be {} at most for {masters} masters",
+                u16::MAX - span
+            ));
+        }
+        Ok(Layout { masters, ..self })
     }
 
     /// The first port.
@@ -167,42 +208,44 @@ impl Layout {
 
     /// All components, in the order in which they are listed.
     pub(crate) fn parts(&self) -> Vec<Part> {
-        let row = |kind: Kind, count: u16, first: u16, first_metrics: Option<u16>| {
-            (0..count).map(move |i| Part {
-                name: format!("{}-{}", kind.word(), i + 1),
-                kind,
-                port: first + i,
-                metrics_port: first_metrics.map(|first| first + i),
-                // Of the first cell, which feeds them.
-                cell: (kind == Kind::Replica).then_some(1),
-            })
+        let part = |kind: Kind, i: u16, port: u16, metrics: Option<u16>, cell: Option<u16>| Part {
+            name: format!("{}-{}", kind.word(), i + 1),
+            kind,
+            port: self.port_base + port,
+            metrics_port: metrics.map(|port| self.port_base + port),
+            cell: cell.map(|cell| cell + 1),
+            journal: journal_of(cell.map_or(0, |cell| cell / self.cells)),
         };
-        let base = self.port_base;
-        let cell = |i: u16| {
-            let part = |kind: Kind, port: u16, metrics_port| Part {
-                name: format!("{}-{}", kind.word(), i + 1),
-                kind,
-                port,
-                metrics_port,
-                cell: Some(i + 1),
-            };
-            let front = base + 10 * i;
-            let master = part(Kind::Master, base + 201 + i, None);
-            let proxy = part(Kind::Proxy, front, Some(front + 1));
-            let replay = part(Kind::Replay, base + PORT_SPAN + i, Some(front + 2));
-            (master, [proxy, replay])
-        };
-        let (first, served) = cell(0);
-        row(Kind::Journal, self.journals, base + 101, Some(base + 111))
-            .chain([first])
-            .chain(row(Kind::Replica, self.replicas, base + 211, None))
-            .chain(served)
-            .chain((1..self.cells).flat_map(|i| {
-                let (master, served) = cell(i);
-                [master].into_iter().chain(served)
-            }))
-            .collect()
+        let nodes = (0..self.journals).map(|i| part(Kind::Journal, i, 101 + i, Some(111 + i), None));
+        let mut parts: Vec<_> = nodes.collect();
+        for cell in 0..self.masters * self.cells {
+            let [proxy, master, replay] = cell_ports(cell);
+            parts.push(part(Kind::Master, cell, master, None, Some(cell)));
+            // A master's first cell feeds its replicas.
+            if cell.is_multiple_of(self.cells) {
+                let first = cell / self.cells * self.replicas;
+                let replicas = first..first + self.replicas;
+                parts.extend(replicas.map(|i| part(Kind::Replica, i, 211 + i, None, Some(cell))));
+            }
+            parts.push(part(Kind::Proxy, cell, proxy, Some(proxy + 1), Some(cell)));
+            parts.push(part(Kind::Replay, cell, replay, Some(proxy + 2), Some(cell)));
+        }
+        parts
     }
+}
+
+/// The distances from the base of a cell's proxy, master and replay. Cells count from 0 here.
+fn cell_ports(cell: u16) -> [u16; 3] {
+    match cell.checked_sub(CELLS_MAX) {
+        None => [10 * cell, 201 + cell, PORT_SPAN + cell],
+        Some(further) => [0, 5, 6].map(|port| FURTHER_CELLS_FROM + 10 * further + port),
+    }
+}
+
+/// The journal of a master, counted from 0: `default`, `shard-2`, `shard-3` and so on.
+fn journal_of(master: u16) -> JournalName {
+    let named = JournalName::parse(&format!("shard-{}", master + 1)).ok();
+    named.filter(|_| master > 0).unwrap_or_default()
 }
 
 /// The component that the user means by `name`: its name, or its kind if there is only one of it.
@@ -296,6 +339,28 @@ mod tests {
         assert!(Layout::new(7000, 2, 1, 1).is_err());
         assert!(Layout::new(7000, 0, 1, 1).is_err());
         assert!(Layout::new(7000, 3, REPLICAS_MAX + 1, 1).is_err());
+    }
+
+    #[test]
+    fn each_master_has_its_own_journal_cells_and_ports() {
+        let layout = Layout::new(7000, 3, 2, 2).unwrap();
+        let parts = layout.with_masters(40).unwrap().parts();
+        let second = parts.iter().filter(|p| p.journal.as_str() == "shard-2");
+        let names: Vec<_> = second.map(|p| p.name.as_str()).collect();
+        assert_eq!(
+            names.join(" "),
+            "master-3 replica-3 replica-4 proxy-3 replay-3 master-4 proxy-4 replay-4"
+        );
+        let mut ports = std::collections::BTreeSet::new();
+        for port in parts
+            .iter()
+            .flat_map(|p| [Some(p.port), p.metrics_port])
+            .flatten()
+        {
+            assert!(ports.insert(port), "{port}");
+        }
+        assert!(layout.with_masters(0).is_err() && layout.with_masters(41).is_err());
+        assert!(Layout::new(65_000, 3, 0, 1).unwrap().with_masters(100).is_err());
     }
 
     #[test]

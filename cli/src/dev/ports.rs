@@ -124,6 +124,7 @@ mod tests {
             port,
             metrics_port: None,
             cell: None,
+            journal: redoubt_types::JournalName::default(),
         };
         let refusal = check_free(&env, std::slice::from_ref(&part))
             .await

@@ -128,7 +128,7 @@ impl Programs {
                     ("--replay", &*replay),
                 ];
                 let mut args = own(&flags);
-                if all.iter().any(|p| p.cell > Some(1)) {
+                if part.has_other_cells(all) {
                     args.extend(["--sentinel".into(), part.sentinel_address().into()]);
                     args.extend(["--stale-reads".into(), part.stale_reads_address().into()]);
                 }
@@ -136,6 +136,9 @@ impl Programs {
             }
             Kind::Master | Kind::Replica => (&self.server, server_args(part, &one(Kind::Replay), paths)),
         };
+        if !part.kind.is_server() && !part.journal.is_default() {
+            args.extend(["--journal".into(), part.journal.as_str().into()]);
+        }
         args.extend(
             self.more
                 .iter()

@@ -4,10 +4,11 @@ use super::health::{Doctor, Health};
 use crate::failure::Failure;
 use crate::output;
 use crate::plain_files;
-use crate::{bootstrap, duration};
+use crate::{bootstrap, duration, journal};
+use futures_util::future::try_join_all;
 use redoubt_env::Env;
 use redoubt_env::files::Files;
-use redoubt_types::BootTime;
+use redoubt_types::{BootTime, Quota};
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
@@ -51,7 +52,7 @@ pub(crate) async fn start(env: Env, doctor: Doctor, timeout: Duration, notes: mp
         bootstrap::bootstrap(doctor.client(), timeout),
     );
     match bootstrapped.await {
-        Ok(_) => drop(notes.send(Note::Bootstrapped).await),
+        Ok(_) => {}
         Err(bootstrap::Error::Unavailable(_)) => {
             drop(notes.send(Note::Late(doctor.examine().await)).await);
             return;
@@ -61,9 +62,27 @@ pub(crate) async fn start(env: Env, doctor: Doctor, timeout: Duration, notes: mp
             return;
         }
     }
+    let created = with_a_word(
+        &env,
+        "creating the journals",
+        create_journals(&env, &doctor, until),
+    );
+    if let Err(failure) = created.await {
+        drop(notes.send(Note::Failed(failure)).await);
+        return;
+    }
+    drop(notes.send(Note::Bootstrapped).await);
     doctor.replay_listens(REPLAY_WAIT).await;
     drop(notes.send(Note::ReplayListens).await);
     drop(notes.send(until_healthy(&env, &doctor, until).await).await);
+}
+
+async fn create_journals(env: &Env, doctor: &Doctor, until: BootTime) -> Result<(), Failure> {
+    for names in doctor.named_journals().chunks(journal::CREATIONS_MAX) {
+        let create = |name| journal::create(env, doctor.client(), name, Quota::default(), until);
+        try_join_all(names.iter().map(create)).await?;
+    }
+    Ok(())
 }
 
 /// Does `work`, and says every few seconds that it is still at it.

@@ -327,6 +327,7 @@ impl Supervisor {
             log: self.setup.paths.log(p).to_string_lossy().into_owned(),
             metrics: p.metrics_address(),
             cell: p.cell.map(|cell| format!("cell-{cell}")),
+            journal: crate::output::name_of(&p.journal),
         };
         Cluster {
             components: self.setup.parts.iter().enumerate().map(component).collect(),

@@ -35,6 +35,8 @@ pub(crate) struct Options {
     pub(crate) journals: Option<u16>,
     /// Replicas.
     pub(crate) replicas: u16,
+    /// Masters, each with a journal of its own.
+    pub(crate) masters: u16,
     /// Cells.
     pub(crate) cells: u16,
     /// Whether the journal's nodes are spoken to over TLS.
@@ -209,7 +211,8 @@ fn decide_layout(made: Option<Made>, options: &Options, dir: &str) -> Result<Lay
         options.journals.or(made.map(|m| m.journals)).unwrap_or(JOURNALS),
         options.replicas,
         options.cells,
-    )?;
+    )?
+    .with_masters(options.masters)?;
     match made {
         Some(Made { port_base, journals })
             if (asked.port_base(), asked.journals()) != (port_base, journals) =>
@@ -234,6 +237,7 @@ mod tests {
             journals,
             replicas: 1,
             cells: 1,
+            masters: 1,
             tls: false,
             restart: Restart::Never,
             timeout: Duration::ZERO,

@@ -93,6 +93,17 @@ impl Voice {
             ));
         }
         lines.push(format!("  {me} status --endpoints {nodes}"));
+        let proxies = self.parts.iter().filter(|p| p.kind == Kind::Proxy);
+        let mut named: Vec<_> = proxies.filter(|p| !p.journal.is_default()).collect();
+        named.dedup_by_key(|proxy| &proxy.journal);
+        for Part { port, journal, .. } in &named {
+            lines.push(format!(
+                "  redis-cli -p {port} set greeting hello        # in journal {journal}"
+            ));
+        }
+        if !named.is_empty() {
+            lines.push(format!("  {me} journal list --endpoints {nodes}"));
+        }
         if let Some(metrics) = self.parts.iter().find_map(Part::metrics_address) {
             lines.push(format!("  curl http://{metrics}/metrics"));
         }

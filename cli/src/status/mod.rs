@@ -5,10 +5,13 @@ mod view;
 
 use crate::args::Journal;
 use crate::failure::Failure;
+use crate::journal::list::Summary;
 use crate::output::{self, Output};
-use redoubt_client::{ClientError, Reason};
+use redoubt_client::{Client, ClientError, Reason};
 use redoubt_env::Env;
-use redoubt_types::{ClusterId, JournalName};
+use redoubt_types::ClusterId;
+use redoubt_types::limits::RPC_DEADLINE;
+use std::time::Duration;
 use view::{Asked, Strays, View};
 
 /// Prints how the cluster is, as far as its nodes answer.
@@ -23,18 +26,28 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         journal.journal.clone(),
     );
     let client = crate::client(env, journal);
-    let mut asked = client.status().await;
-    if name != JournalName::default()
-        && let Some((endpoint, _)) = asked.iter().find(|(_, status)| status.is_ok())
-        && let Err(ClientError::Refused {
-            reason: Reason::UnknownJournal,
-            message,
-        }) = client.describe_node(endpoint, false).await
+    let (mut asked, list, known) = tokio::join!(
+        client.status(),
+        client.journals(Duration::ZERO),
+        refuse_unknown(&client)
+    );
+    known?;
+    let list = list.ok();
+    if name.is_default()
+        && list
+            .as_ref()
+            .is_some_and(|list| list.confirmed && list.get(&name).is_none())
     {
-        return Err(Failure::failed(message));
+        return Err(Failure::failed(
+            "the certificate is limited to named journals: choose one with --journal",
+        ));
     }
     let strays = Strays::part(&mut asked, wanted);
-    let view = View::new(&asked, env.wall());
+    let view = View {
+        journal: output::name_of(&name),
+        journals: list.as_ref().and_then(Summary::of),
+        ..View::new(&asked, env.wall())
+    };
     match output {
         Output::Table => output::line(&table::render(&view, output::columns())),
         Output::Json => output::line(&serde_json::to_string(&view).unwrap_or_default()),
@@ -43,6 +56,20 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         return Err(Failure::failed(strays.to_string()));
     }
     verdict(&asked, &view, wanted, &endpoints)
+}
+
+/// A node reports its status even for a journal that it lacks, so this asks whether a named journal exists.
+async fn refuse_unknown(client: &Client) -> Result<(), Failure> {
+    if client.journal().is_default() {
+        return Ok(());
+    }
+    match client.describe(RPC_DEADLINE).await {
+        Err(ClientError::Refused {
+            reason: Reason::UnknownJournal | Reason::Forbidden,
+            message,
+        }) => Err(Failure::failed(message)),
+        _ => Ok(()),
+    }
 }
 
 fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &str) -> Result<(), Failure> {
@@ -54,6 +81,8 @@ fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &
     } else if view.cluster.is_some() {
         "no quorum confirms the tail: a majority of the journal nodes must run and reach each other"
             .to_owned()
+    } else if let Some(name) = &view.journal {
+        format!("none of the nodes that answer serves journal {name}: see `redoubt journal list`")
     } else if let Some(wanted) = wanted {
         // Bootstrapped, they would be another one.
         format!("none of the nodes that answer belongs to cluster {wanted}: did they lose their disks?")

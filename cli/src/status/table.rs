@@ -2,7 +2,8 @@
 
 use super::view::{CellView, DiskView, NodeView, ReplicaView, View, WriterView};
 use crate::duration;
-use crate::output;
+use crate::journal::list::Summary;
+use crate::output::{self, size};
 use redoubt_client::{ADOPTED, ADOPTING};
 use std::time::Duration;
 
@@ -67,6 +68,9 @@ fn head(view: &View, columns: Option<u16>) -> String {
     } else {
         "not bootstrapped"
     };
+    if let Some(name) = &view.journal {
+        table.add_row(["journal", name]);
+    }
     table.add_row(["cluster", view.cluster.as_deref().unwrap_or(no_cluster)]);
     // Who leads now may be unknown to all who answer.
     let no_leader = if view.cluster.is_some() { "unknown" } else { absent };
@@ -109,6 +113,9 @@ fn head(view: &View, columns: Option<u16>) -> String {
         for replica in &fold.differing {
             table.add_row(["ALARM", &format!("{replica} DIFFERS from the journal")]);
         }
+    }
+    for (label, text) in view.journals.iter().flat_map(Summary::rows) {
+        table.add_row([label, &text]);
     }
     output::fitted(&table, columns)
 }
@@ -234,16 +241,4 @@ fn cells(cells: &[CellView], columns: Option<u16>) -> String {
         ]);
     }
     output::fitted(&table, columns)
-}
-
-/// Bytes as people read them.
-fn size(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
-    let mut whole = bytes;
-    let mut unit = 0;
-    while whole >= 10 * 1024 && unit + 1 < UNITS.len() {
-        whole /= 1024;
-        unit += 1;
-    }
-    format!("{whole} {}", UNITS[unit])
 }

@@ -3,6 +3,7 @@
 //! Pure. Where nodes differ, the leader's word is taken before another's, and a confirmed one before one that is not.
 
 use crate::failure::why;
+use crate::journal::list::Summary;
 use redoubt_client::{
     Cell, ClientError, Description, FoldStatus, Follows, NodeStatus, Reason, ReplicaReport, Writer,
 };
@@ -84,6 +85,12 @@ impl fmt::Display for Strays {
 /// How the cluster is. Offsets are bytes, times named `_ms` milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct View {
+    /// Absent for `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) journal: Option<String>,
+    /// Absent if there are no named journals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) journals: Option<Summary>,
     /// 32 hexadecimal digits; null before bootstrap.
     pub(crate) cluster: Option<String>,
     /// The leader's `host:port`.

@@ -58,6 +58,9 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
             "offset {from} lies before the journal's beginning {beginning}"
         )));
     }
+    if let Some(name) = output::name_of(client.journal()) {
+        output::note(&format!("journal {name}, from offset {from}"));
+    }
     let mut events = client.tail(read_from(from, beginning), follow);
     let mut printer = Printer::new(from, output);
     loop {

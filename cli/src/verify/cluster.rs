@@ -16,6 +16,9 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
 /// What is printed. Offsets and sizes are bytes.
 #[derive(Debug, Serialize)]
 struct View {
+    /// Absent for `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<String>,
     whole: bool,
     /// The tail that a quorum confirmed, and its chain: what every node's disk has to come to.
     offset: u64,
@@ -50,6 +53,7 @@ pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -
     let bars = MultiProgress::new();
     let nodes = join_all(endpoints.iter().map(|e| check(client, e, until, chain, &bars))).await;
     let view = View {
+        journal: output::name_of(client.journal()),
         whole: nodes.iter().all(|n| n.whole),
         offset: until.get(),
         chain: chain.to_string(),
@@ -117,8 +121,12 @@ async fn check(client: &Client, endpoint: &str, until: Offset, chain: Chain, bar
 }
 
 fn print(view: &View) {
+    let name = view
+        .journal
+        .as_ref()
+        .map_or_else(String::new, |name| format!(" {name}"));
     output::line(&format!(
-        "the journal up to offset {}, which a quorum confirmed, chain {}",
+        "the journal{name} up to offset {}, which a quorum confirmed, chain {}",
         view.offset, view.chain
     ));
     for node in &view.nodes {

@@ -1,11 +1,11 @@
 //! `redoubt verify PATH`: whether one node's data directory is whole.
 
-use super::{advance, bar, json};
+use super::{advance, as_named_copy, bar, json};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use redoubt_env::Env;
 use redoubt_journal::segment::OpenError;
-use redoubt_journal::verify::{Progress, Report, directory, is_damage};
+use redoubt_journal::verify::{NamedCopy, Progress, Report, directory, is_damage};
 use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -13,6 +13,10 @@ use std::path::Path;
 /// What is printed. Offsets and sizes are bytes.
 #[derive(Debug, Default, Serialize)]
 struct View {
+    /// Absent for `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<String>,
+    /// It includes the named journals.
     whole: bool,
     name: Option<String>,
     node: Option<String>,
@@ -27,6 +31,12 @@ struct View {
     txid: Option<u64>,
     /// What is damaged, a sentence each.
     damage: Vec<String>,
+    /// Why a named journal could not be checked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unchecked: Option<String>,
+    /// The named journals.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    journals: Vec<View>,
 }
 
 impl View {
@@ -43,15 +53,64 @@ impl View {
             chain: report.position.map(|p| p.tail_chain.to_string()),
             txid: report.position.map(|p| p.groups),
             damage: report.damage.clone(),
+            ..View::default()
         }
     }
 }
 
-/// Checks the directory at `path`.
+/// Checks the directory at `path`: a node's with all its journals, or that of one named journal.
 ///
 /// # Errors
 /// Damage, or that it could not be checked.
 pub(crate) fn run(env: &Env, path: &Path, output: Output) -> Result<(), Failure> {
+    let copies = |dir: &Path| NamedCopy::all_in(env, dir).map_err(|e| Failure::unchecked(unchecked(dir, &e)));
+    let show = |path: &Path, view: View| {
+        if output == Output::Table {
+            print(path, &view);
+        }
+        view
+    };
+    let view = if let Some((whole, own)) = as_named_copy(path) {
+        let copy = copies(&whole)?.into_iter().find(|copy| copy.dir == own);
+        let copy = copy.ok_or_else(|| Failure::unchecked(format!("{} is gone", path.display())))?;
+        show(path, check_copy(&copy))
+    } else {
+        let mut view = show(path, check(env, path).map_err(Failure::unchecked)?);
+        view.journals = copies(path)?
+            .iter()
+            .map(|copy| show(&copy.dir, check_copy(copy)))
+            .collect();
+        view.whole &= view.journals.iter().all(|journal| journal.whole);
+        view
+    };
+    if output == Output::Json {
+        json(&view)?;
+    }
+    let all = || std::iter::once(&view).chain(&view.journals);
+    match all().map(|view| view.damage.len()).sum::<usize>() {
+        0 => all()
+            .find_map(|view| view.unchecked.as_ref())
+            .map_or(Ok(()), |why| Err(Failure::unchecked(why))),
+        n => Err(Failure::failed(format!(
+            "{} is damaged in {n} places",
+            path.display()
+        ))),
+    }
+}
+
+fn check_copy(copy: &NamedCopy) -> View {
+    let checked = check(&copy.env, &copy.dir);
+    View {
+        journal: output::name_of(&copy.name),
+        ..checked.unwrap_or_else(|why| View {
+            unchecked: Some(why),
+            ..View::default()
+        })
+    }
+}
+
+/// Checks one journal, or says why it can't.
+fn check(env: &Env, path: &Path) -> Result<View, String> {
     let bar = bar("reading");
     let progress = |at: Progress| {
         advance(&bar, at.bytes, at.of);
@@ -61,28 +120,23 @@ pub(crate) fn run(env: &Env, path: &Path, output: Output) -> Result<(), Failure>
     };
     let checked = directory(env, path, progress);
     bar.finish_and_clear();
-    let view = match checked {
-        Ok(report) => View::of(&report),
-        Err(e) if is_damage(&e) => View {
+    match checked {
+        Ok(report) => Ok(View::of(&report)),
+        Err(e) if is_damage(&e) => Ok(View {
             damage: vec![e.to_string()],
             ..View::default()
-        },
-        Err(e) => return Err(Failure::unchecked(unchecked(path, &e))),
-    };
-    match output {
-        Output::Json => json(&view)?,
-        Output::Table => print(path, &view),
-    }
-    match view.damage.len() {
-        0 => Ok(()),
-        n => Err(Failure::failed(format!(
-            "{} is damaged in {n} places",
-            path.display()
-        ))),
+        }),
+        Err(e) => Err(unchecked(path, &e)),
     }
 }
 
 fn print(path: &Path, view: &View) {
+    if let Some(journal) = &view.journal {
+        output::line(&format!("\njournal {journal}"));
+    }
+    if let Some(why) = &view.unchecked {
+        output::line(&format!("  not checked: {why}"));
+    }
     if let (Some(name), Some(node)) = (&view.name, &view.node) {
         let cluster = view.cluster.as_deref().unwrap_or("no cluster yet");
         output::line(&format!(

@@ -6,11 +6,21 @@ pub(crate) mod directory;
 use crate::failure::Failure;
 use crate::output;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use redoubt_journal::verify::NamedCopy;
 use serde::Serialize;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How often a bar moves on its own: a sign of life while a disk is slow.
 const TICK: Duration = Duration::from_millis(200);
+
+/// If `path` is a named journal's copy within a node's data directory: the canonical paths of that directory and of the copy.
+pub(crate) fn as_named_copy(path: &Path) -> Option<(PathBuf, PathBuf)> {
+    let copy = path.canonicalize().ok()?;
+    // An ordinary data directory may have such a path too, but it does not lie within another one.
+    let whole = NamedCopy::data_dir_of(&copy).filter(|dir| dir.join("LOCK").exists())?;
+    Some((whole.to_owned(), copy))
+}
 
 /// Prints what was found for programs.
 pub(crate) fn json(view: &impl Serialize) -> Result<(), Failure> {

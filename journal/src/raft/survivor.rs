@@ -48,10 +48,11 @@ use crate::segment::{
     ClusterMembershipSeed, Done, Execution, LogRecord, MapMetadata, Metadata, OpenError, Options, ReadError,
     Salvage, SeedMember, SledMetadata, Storage, Vote,
 };
+use crate::verify::NamedCopy;
 use openraft::EntryPayload;
 use pace::Recent;
 use redoubt_env::{Env, planted};
-use redoubt_types::{BaseName, ClusterId, NodeId, WallTime};
+use redoubt_types::{BaseName, ClusterId, NodeId, Quota, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -178,6 +179,16 @@ impl Survivor {
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
         let metadata = Arc::new(SledMetadata::new(&dir.join("metadata")));
         self.renew(env, dir, address, options, metadata)
+    }
+
+    /// As [`Survivor::make_new_cluster`], for a named journal's copy.
+    ///
+    /// # Errors
+    /// [`SurvivorError`]. The call is safe to repeat.
+    pub fn renew_copy(&self, copy: &NamedCopy, address: &str) -> Result<ClusterId, SurvivorError> {
+        // Editlogs of the usual size would fill a disk that holds hundreds of journals.
+        let options = Options::fitting(Quota::DISK_BYTES_MIN);
+        self.renew(&copy.env, &copy.dir, address, options, copy.metadata())
     }
 
     fn renew(

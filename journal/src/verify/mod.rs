@@ -4,8 +4,10 @@
 //! Every checksum of every file is looked at, and what is committed is replayed through admission, which checks each
 //! entry's own checksum and the chain over the stream.
 
+mod copies;
 mod live;
 
+pub use copies::NamedCopy;
 pub use live::{Found, live};
 
 use crate::append::{Admission, Command, Position};

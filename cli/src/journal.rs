@@ -1,0 +1,219 @@
+//! `redoubt journal`: creates, lists, limits and deletes the journals of one set of nodes.
+
+mod delete;
+pub(crate) mod list;
+
+use crate::args::{Journal, JournalCommand, Limits};
+use crate::failure::{Failure, why};
+use crate::output;
+use futures_util::{StreamExt, stream};
+use redoubt_client::{Client, ClientError, JournalList, ListedJournal, Reason, WriterError};
+use redoubt_env::Env;
+use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
+use redoubt_types::{BootTime, ClusterId, JournalName, Quota};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long the nodes may take to answer one request.
+const ASK_WAIT: Duration = Duration::from_secs(10);
+/// Journals that are created at the same time. Each takes a connection to every node.
+pub(crate) const CREATIONS_MAX: usize = 32;
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// When the nodes refuse, or do not answer in time.
+pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failure> {
+    let (JournalCommand::Create { nodes, .. }
+    | JournalCommand::List { nodes, .. }
+    | JournalCommand::Quota { nodes, .. }
+    | JournalCommand::Delete { nodes, .. }) = &command;
+    let client = crate::client(env, default_of(env, nodes.clone()).await?);
+    match command {
+        JournalCommand::Create {
+            names,
+            limits,
+            timeout,
+            ..
+        } => create_all(env, &client, &names, limits, timeout).await,
+        JournalCommand::List { output, .. } => list::run(&client, output).await,
+        JournalCommand::Quota { name, limits, .. } => set_quota(&client, &name, limits).await,
+        JournalCommand::Delete { asked, .. } => delete::run(env, &client, asked).await,
+    }
+}
+
+/// The journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
+///
+/// A cell's configuration file may name its own journal and that journal's cluster id. The id still guards against the wrong nodes.
+///
+/// # Errors
+/// When the nodes carry no journal with that cluster id.
+pub(crate) async fn default_of(env: &Env, journal: Journal) -> Result<Journal, Failure> {
+    if journal.journal.is_default() {
+        return Ok(journal);
+    }
+    let mut default = Journal {
+        endpoints: journal.endpoints,
+        journal: JournalName::default(),
+        cluster: None,
+    };
+    if let Some(wanted) = journal.cluster {
+        let list = crate::client(env, default.clone()).journals(RPC_DEADLINE).await;
+        let list =
+            list.map_err(|e| Failure::unanswered(format_args!("cluster {wanted} was not found"), &e))?;
+        if !list
+            .journals
+            .iter()
+            .any(|listed| cluster_of(listed) == Some(wanted))
+        {
+            return Err(Failure::failed(format!(
+                "no journal of these nodes is cluster {wanted}: check --endpoints and --cluster"
+            )));
+        }
+        default.cluster = list.get(&default.journal).and_then(cluster_of);
+    }
+    Ok(default)
+}
+
+fn cluster_of(journal: &ListedJournal) -> Option<ClusterId> {
+    journal.described()?.cluster
+}
+
+/// Creates one journal and waits until it serves. Returns whether it existed, and its cluster id.
+///
+/// # Errors
+/// When the nodes refuse, or it does not serve by `until`.
+pub(crate) async fn create(
+    env: &Env,
+    nodes: &Client,
+    name: &JournalName,
+    quota: Quota,
+    until: BootTime,
+) -> Result<(bool, ClusterId), Failure> {
+    let left = || until.since(env.now()).max(RPC_DEADLINE);
+    let existed = name.is_default() || {
+        let created = nodes.create_journal(name, quota, left()).await;
+        created.map_err(|e| unchanged(&format!("create journal {name}"), &e))?
+    };
+    let journal = nodes.of_journal(name);
+    loop {
+        match journal.describe(left()).await {
+            Ok(described) => return Ok((existed, described.cluster)),
+            // The nodes have not made their copies yet.
+            Err(ClientError::Refused {
+                reason: Reason::UnknownJournal,
+                ..
+            }) if env.now() < until => env.sleep(ROUND_PAUSE_MAX).await,
+            Err(error) => {
+                return Err(Failure::unavailable(format!(
+                    "journal {name} exists, but does not serve yet: {}",
+                    why(&error)
+                )));
+            }
+        }
+    }
+}
+
+async fn create_all(
+    env: &Env,
+    nodes: &Client,
+    names: &[JournalName],
+    limits: Limits,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let until = env.now().plus(timeout);
+    let before = &confirmed_list(nodes, timeout.clamp(RPC_DEADLINE, ASK_WAIT)).await?;
+    let mut seen = BTreeSet::new();
+    let creations = names
+        .iter()
+        .filter(|name| seen.insert(*name))
+        .map(|name| async move {
+            if let Some(old) = before
+                .get(name)
+                .filter(|old| limits.applied_to(old.quota) != old.quota)
+            {
+                return Err(Failure::failed(format!(
+                    "journal {name} exists with {}: change that with `redoubt journal quota {name}`",
+                    quota_shown(old.quota)
+                )));
+            }
+            let (existed, cluster) =
+                create(env, nodes, name, limits.applied_to(Quota::default()), until).await?;
+            let state = if existed { "exists already" } else { "is created" };
+            Ok(format!("journal {name} {state}, as cluster {cluster}"))
+        });
+    let mut results = stream::iter(creations).buffered(CREATIONS_MAX);
+    let mut last_failure = None;
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(line) => output::line(&line),
+            Err(failure) => {
+                if let Some(earlier) = last_failure.replace(failure) {
+                    output::note(&format!("redoubt: {earlier}"));
+                }
+            }
+        }
+    }
+    last_failure.map_or(Ok(()), Err)
+}
+
+async fn set_quota(nodes: &Client, name: &JournalName, limits: Limits) -> Result<(), Failure> {
+    let journal = find(nodes, name).await?;
+    let quota = limits.applied_to(journal.quota);
+    // The first change of the catalog locks older node versions out, so a needless one is not sent.
+    if quota != journal.quota {
+        let set = nodes.set_quota(name, quota, ASK_WAIT).await;
+        set.map_err(|e| unchanged(&format!("change the quota of journal {name}"), &e))?;
+    }
+    output::line(&format!("journal {name} has {}", quota_shown(quota)));
+    if let Some((used, allowed)) = list::disk_bytes(&journal).zip(quota.disk_bytes)
+        && used >= allowed
+    {
+        output::note(&format!(
+            "warning: it uses {} already, and takes no writes until it is below the quota",
+            output::size(used)
+        ));
+    }
+    Ok(())
+}
+
+async fn confirmed_list(nodes: &Client, deadline: Duration) -> Result<JournalList, Failure> {
+    let list = nodes.journals(deadline).await;
+    match list.map_err(|e| Failure::unanswered("nothing was changed", &e))? {
+        list if list.confirmed => Ok(list),
+        _ => Err(Failure::unavailable(format!(
+            "nothing was changed: {}",
+            list::UNCONFIRMED
+        ))),
+    }
+}
+
+async fn find(nodes: &Client, name: &JournalName) -> Result<ListedJournal, Failure> {
+    let list = confirmed_list(nodes, ASK_WAIT).await?;
+    let unknown = || Failure::failed(format!("there is no journal {name}: see `redoubt journal list`"));
+    list.get(name).cloned().ok_or_else(unknown)
+}
+
+/// A change of the catalog failed. `doing` is verb and object.
+fn unchanged(doing: &str, error: &WriterError) -> Failure {
+    match error {
+        WriterError::Refused { message, .. } => Failure::failed(format!("can't {doing}: {message}")),
+        error => Failure::unavailable(format!(
+            "the request to {doing} got no answer, and may still take effect: {error}"
+        )),
+    }
+}
+
+fn quota_shown(quota: Quota) -> String {
+    let disk = quota
+        .disk_bytes
+        .map(|bytes| format!("a disk quota of {}", output::size(bytes)));
+    let rate = quota
+        .bytes_per_second
+        .map(|bytes| format!("a rate quota of {}/s", output::size(bytes)));
+    format!(
+        "{} and {}",
+        disk.as_deref().unwrap_or("no disk quota"),
+        rate.as_deref().unwrap_or("no rate quota")
+    )
+}

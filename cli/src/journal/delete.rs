@@ -1,0 +1,137 @@
+//! `redoubt journal delete`: shows what goes, asks, exports, and only then deletes.
+
+use super::list::{disk_bytes, may_be_live};
+use super::{ASK_WAIT, find, unchanged};
+use crate::args::{Deletion, Scratch};
+use crate::failure::Failure;
+use crate::{output, restore};
+use redoubt_client::{Client, ListedJournal};
+use redoubt_env::Env;
+use redoubt_replay::Moment;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use tokio::sync::oneshot;
+
+pub(super) async fn run(env: &Env, nodes: &Client, asked: Deletion) -> Result<(), Failure> {
+    let name = &asked.name;
+    if name.is_default() {
+        return Err(Failure::failed(
+            "the journal default can't be deleted: it records the members and the other journals",
+        ));
+    }
+    let journal = find(nodes, name).await?;
+    let has_writer = show(&journal);
+    let mut export = asked.export;
+    let repeated = match asked.confirm {
+        Some(repeated) => repeated,
+        None => {
+            if export.is_none() {
+                export = offer_export(env).await?;
+            }
+            ask(
+                env,
+                "This can't be undone. Type the journal's name to delete it: ",
+            )
+            .await?
+        }
+    };
+    if repeated != name.as_str() {
+        return Err(Failure::failed(match repeated.as_str() {
+            "" => format!("nothing was deleted: type the name again, or add --confirm {name}"),
+            other => format!("nothing was deleted: {other:?} is not {:?}", name.as_str()),
+        }));
+    }
+    if let Some(path) = &export {
+        let exported = export_last(env, &nodes.of_journal(name), path, asked.scratch, has_writer).await;
+        exported.map_err(|failure| failure.with_message(format!("nothing was deleted: {failure}")))?;
+    }
+    let deleted = nodes.delete_journal(name, journal.number, ASK_WAIT).await;
+    deleted.map_err(|e| unchanged(&format!("delete journal {name}"), &e))?;
+    output::line(&format!("journal {name} is deleted"));
+    Ok(())
+}
+
+/// Says what would be deleted. Returns whether it warned of a writer.
+fn show(journal: &ListedJournal) -> bool {
+    let name = &journal.name;
+    let Some(copy) = journal.described() else {
+        output::note(&format!(
+            "No node can say what journal {name} holds, or whether it has a writer."
+        ));
+        return false;
+    };
+    output::note(&format!(
+        "Journal {name} ends at offset {}, and takes up to {} on a node. Deleting it removes all its editlogs and bases. Archives are kept.",
+        copy.tail,
+        output::size(disk_bytes(journal).unwrap_or_default())
+    ));
+    let writer = copy.writer.as_ref().filter(|writer| may_be_live(writer));
+    match writer {
+        None => output::note("It has no live writer."),
+        Some(writer) => output::note(&format!(
+            "warning: its writer {} {} live, and will stop serving. For a complete export, stop the journal's proxies first.",
+            writer.holder_name,
+            if writer.lease_remaining.is_some() {
+                "is"
+            } else {
+                "may be"
+            }
+        )),
+    }
+    writer.is_some()
+}
+
+async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
+    // A pipe carries only the name, which must not be taken for a file.
+    if !io::stdin().is_terminal() {
+        output::note("For a last export, add --export FILE.");
+        return Ok(None);
+    }
+    let file = ask(env, "RDB file for a last export (empty for none): ").await?;
+    Ok((!file.is_empty()).then(|| file.into()))
+}
+
+/// Reads one line. A thread waits for it, so that the connections to the nodes stay alive.
+async fn ask(env: &Env, question: &str) -> Result<String, Failure> {
+    let failed = |e: io::Error| Failure::io("read the answer", &e);
+    write!(io::stderr(), "{question}").map_err(failed)?;
+    let (sender, answer) = oneshot::channel();
+    let read = move || drop(sender.send(io::stdin().lines().next().transpose()));
+    env.spawn_thread("stdin", read).map_err(failed)?;
+    let line = answer.await.unwrap_or(Ok(None)).map_err(failed)?;
+    if line.is_none() || !io::stdin().is_terminal() {
+        output::note("");
+    }
+    Ok(line.unwrap_or_default().trim().to_owned())
+}
+
+/// Exports the tail. Fails if a writer appeared that the user was not warned of.
+async fn export_last(
+    env: &Env,
+    journal: &Client,
+    path: &Path,
+    scratch: Scratch,
+    has_writer: bool,
+) -> Result<(), Failure> {
+    let describe = async || {
+        let described = journal.describe(ASK_WAIT).await;
+        described.map_err(|e| Failure::unanswered("no quorum says where the journal ends", &e))
+    };
+    let before = describe().await?;
+    restore::to_file(env, journal, Moment::Tail, path, scratch).await?;
+    let path = path.display();
+    if has_writer {
+        output::note(&format!(
+            "warning: {path} may be incomplete: it lacks whatever the writer appended after that offset"
+        ));
+        return Ok(());
+    }
+    let now = find(journal, journal.journal()).await?;
+    let writer = now.described().and_then(|copy| copy.writer.as_ref());
+    if writer.is_some_and(may_be_live) || describe().await?.position.tail != before.position.tail {
+        return Err(Failure::failed(format!(
+            "a writer appeared, so {path} may be incomplete: stop the journal's proxies"
+        )));
+    }
+    Ok(())
+}

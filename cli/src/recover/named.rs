@@ -1,0 +1,180 @@
+//! The named journals of the directories that `redoubt recover` was given.
+//!
+//! Each journal has its own log, so each has its own loss, and its own directory that lost least. All are taken from the first directory.
+
+use super::{Directory, loss, print, read, refuse_damaged, refused};
+use crate::failure::Failure;
+use crate::output;
+use redoubt_env::Env;
+use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
+use redoubt_journal::segment::OpenError;
+use redoubt_journal::verify::NamedCopy;
+use redoubt_types::JournalName;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+/// One named journal. docs/command-line.md explains the JSON fields.
+#[derive(Serialize)]
+pub(super) struct NamedJournal {
+    name: String,
+    directories: Vec<Directory>,
+    furthest: Option<String>,
+    /// Why the first directory can't bring it back.
+    lost: Option<String>,
+    new_cluster: Option<String>,
+    /// The first directory's copy, unless the journal is lost.
+    #[serde(skip)]
+    own: Option<(NamedCopy, Survivor)>,
+}
+
+/// Reads the copies of the journals in `catalog`. Other copies belong to deleted journals.
+pub(super) fn read_all(
+    env: &Env,
+    dirs: &[PathBuf],
+    catalog: &BTreeMap<u64, JournalName>,
+) -> Result<Vec<NamedJournal>, Failure> {
+    let mut copies = Vec::new();
+    for dir in dirs {
+        let found = NamedCopy::all_in(env, dir).map_err(|e| refused(dir, &e.into()))?;
+        copies.push(BTreeMap::from_iter(
+            found.into_iter().map(|copy| (copy.number, copy)),
+        ));
+    }
+    let journals = catalog.iter().map(|(number, name)| {
+        let read = copies.iter_mut().map(|of_dir| read_copy(of_dir.remove(number)));
+        NamedJournal::of(name, dirs, read.collect())
+    });
+    Ok(journals.collect())
+}
+
+/// What a copy holds, or why it is of no use.
+type ReadCopy = Result<(NamedCopy, Survivor), String>;
+
+fn read_copy(copy: Option<NamedCopy>) -> ReadCopy {
+    const NEVER_JOINED: &str = "this node's copy never joined it";
+    let copy = copy.ok_or("this node has no copy of it")?;
+    match read(&copy.env, &copy.dir) {
+        Ok(survivor) if survivor.began_as.is_some() || !survivor.damage.is_empty() => Ok((copy, survivor)),
+        Ok(_) | Err(SurvivorError::NoCluster) => Err(NEVER_JOINED.to_owned()),
+        Err(SurvivorError::Open(OpenError::Io { source, .. })) if source.kind() == ErrorKind::NotFound => {
+            Err(NEVER_JOINED.to_owned())
+        }
+        Err(error) => Err(refused(&copy.dir, &error).to_string()),
+    }
+}
+
+impl NamedJournal {
+    fn of(name: &JournalName, dirs: &[PathBuf], copies: Vec<ReadCopy>) -> NamedJournal {
+        let usable = dirs
+            .iter()
+            .zip(&copies)
+            .filter_map(|(dir, copy)| Some((dir, copy.as_ref().ok()?.1.clone())));
+        let (dirs, survivors): (Vec<_>, Vec<_>) = usable.unzip();
+        let directories = copies
+            .iter()
+            .flatten()
+            .map(|(copy, survivor)| Directory::of(&copy.dir, survivor))
+            .collect();
+        let own = copies.into_iter().next().transpose();
+        NamedJournal {
+            name: name.to_string(),
+            directories,
+            // A copy that an interrupted run has renewed can't be compared any more.
+            furthest: furthest(&survivors)
+                .ok()
+                .map(|best| dirs[best].display().to_string()),
+            lost: own.as_ref().err().cloned(),
+            new_cluster: None,
+            own: own.ok().flatten(),
+        }
+    }
+
+    /// The first directory's copy, if it still needs the lost nodes.
+    fn pending(&self) -> Option<&(NamedCopy, Survivor)> {
+        self.own.as_ref().filter(|(_, survivor)| !survivor.is_alone())
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending().is_some()
+    }
+
+    /// Whether the data directory `dir` has all that the others have of this journal.
+    pub(super) fn is_complete_in(&self, dir: &std::path::Path) -> bool {
+        let end = |copy: &Directory| (copy.last_term, copy.last_index);
+        let own = self
+            .directories
+            .iter()
+            .find(|copy| NamedCopy::data_dir_of(copy.path.as_ref()) == Some(dir));
+        own.map(end) == self.directories.iter().map(end).max()
+    }
+
+    pub(super) fn refuse_damaged(&self) -> Result<(), Failure> {
+        let Some((copy, survivor)) = self.pending() else {
+            return Ok(());
+        };
+        refuse_damaged(&copy.dir, survivor).map_err(|failure| {
+            failure.with_message(format!(
+                "{failure}. To give up only journal {}, move that directory away",
+                self.name
+            ))
+        })
+    }
+
+    /// The losses that need --accept-loss, if `first` is recovered.
+    pub(super) fn losses(&self, first: &str) -> impl Iterator<Item = String> {
+        let name = &self.name;
+        let base = self.pending().and_then(|(_, survivor)| survivor.lacks_base);
+        let losses = [
+            self.lost
+                .as_ref()
+                .map(|why| format!("journal {name} would be lost: {why}")),
+            self.furthest
+                .as_ref()
+                .filter(|dir| *dir != first)
+                .map(|dir| format!("{dir} has more of journal {name}")),
+            base.map(|base| {
+                format!("journal {name} lacks its base {base}: copy its two files from another node")
+            }),
+        ];
+        losses.into_iter().flatten()
+    }
+
+    /// Makes the copy a cluster of its own, unless it is one already.
+    pub(super) fn renew(&mut self, address: &str) -> Result<(), Failure> {
+        let cluster = match self.pending() {
+            Some((copy, survivor)) => Some(
+                survivor
+                    .renew_copy(copy, address)
+                    .map_err(|e| refused(&copy.dir, &e))?,
+            ),
+            None => self.own.as_ref().map(|(_, survivor)| survivor.cluster),
+        };
+        self.new_cluster = cluster.map(|cluster| cluster.to_string());
+        Ok(())
+    }
+
+    pub(super) fn print_copies(&self, compares: bool) {
+        self.directories.iter().for_each(print);
+        if let Some(dir) = self.furthest.as_ref().filter(|_| compares) {
+            output::line(&format!("journal {}: {dir} lost least", self.name));
+        }
+    }
+
+    /// Says what is lost if `first` is recovered, and the new cluster if there is one.
+    pub(super) fn print_outcome(&self, first: &str) {
+        let name = &self.name;
+        if let Some(why) = &self.lost {
+            output::line(&format!(
+                "journal {name} is LOST in {first}: {why}. After the recovery, delete it, create it again, and restore it from an archive"
+            ));
+        }
+        if let Some((_, survivor)) = &self.own {
+            output::line(&format!("journal {name} in {first}: {}", loss(survivor)));
+        }
+        if let Some(cluster) = &self.new_cluster {
+            output::line(&format!("journal {name} is now cluster {cluster}"));
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Finds and locks the named journals of a stopped node.
+//!
+//! A running node locks `DIR/journals` as a whole, and not each copy. A copy must therefore be opened only with [`NamedCopy::env`].
+
+use crate::segment::{Metadata, OpenError, SharedDisk};
+use redoubt_env::Env;
+use redoubt_types::JournalName;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const JOURNALS: &str = "journals";
+
+/// A node's copy of a named journal. No node can open it while this value lives.
+pub struct NamedCopy {
+    /// The journal's name.
+    pub name: JournalName,
+    /// The journal's number.
+    pub number: u64,
+    /// `DIR/journals/NAME.NUMBER`.
+    pub dir: PathBuf,
+    /// The environment to open it with.
+    pub env: Env,
+    disk: SharedDisk,
+}
+
+impl NamedCopy {
+    /// The copies in the data directory `dir`, in order of creation. Blocks.
+    ///
+    /// # Errors
+    /// When they can't be listed, or a node runs on them.
+    pub fn all_in(env: &Env, dir: &Path) -> Result<Vec<NamedCopy>, OpenError> {
+        let dir = dir.join(JOURNALS);
+        let entries = match env.files().list(&dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            listed => listed.map_err(OpenError::io("list", &dir))?,
+        };
+        let disk = SharedDisk::open(env, &dir)?;
+        let copies = entries.iter().filter_map(|entry| {
+            let (name, number) = parse(entry)?;
+            Some(NamedCopy {
+                name,
+                number,
+                dir: dir.join(entry),
+                env: env.clone().with_files(disk.files()),
+                disk: disk.clone(),
+            })
+        });
+        let mut copies: Vec<_> = copies.collect();
+        copies.sort_by_key(|copy| copy.number);
+        Ok(copies)
+    }
+
+    /// The node's data directory, if the canonical `path` has the form `DIR/journals/NAME.NUMBER`.
+    pub fn data_dir_of(path: &Path) -> Option<&Path> {
+        parse(path.file_name()?.to_str()?)?;
+        path.parent()
+            .filter(|parent| parent.ends_with(JOURNALS))?
+            .parent()
+    }
+
+    pub(crate) fn metadata(&self) -> Arc<dyn Metadata> {
+        self.disk.metadata(self.number)
+    }
+}
+
+fn parse(entry: &str) -> Option<(JournalName, u64)> {
+    let (name, number) = entry.split_once('.')?;
+    Some((JournalName::parse(name).ok()?, number.parse().ok()?))
+}

@@ -7,7 +7,7 @@ use super::*;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
-use redoubt_env::sim_files::Fault;
+use redoubt_env::sim_files::{Call, Fault};
 
 fn act() -> impl Strategy<Value = Act> {
     let size = prop_oneof![6 => 0usize..200, 3 => 200usize..3000, 1 => 3000usize..20_000];
@@ -60,4 +60,35 @@ fn a_sync_that_does_nothing_is_noticed() {
     });
     let noticed = noticed.count();
     assert!(noticed > 50, "only {noticed} of 200 histories noticed");
+}
+
+/// At a start the disk refuses room for a spare, and then fails the call that gives the partial room back. The start discards the spare.
+#[test]
+fn a_start_goes_on_without_a_spare_that_fails_twice() {
+    let fail = Act::Fail {
+        nth: 21,
+        fault: Fault::Io,
+        kill: false,
+    };
+    let acts = [
+        Act::PowerOffAfter {
+            calls: 8,
+            kill: false,
+        },
+        fail.clone(),
+        Act::Append {
+            sizes: vec![0],
+            new_term: false,
+        },
+        Act::Turn,
+        fail,
+        Act::Provide,
+        Act::Idle,
+    ];
+    let mut world = World::new(SimFiles::new(0), 0);
+    let outcome = world.run(&acts);
+    assert_eq!(world.files().failed_calls(), [Call::Allocate, Call::Write]);
+    let is_spare = |path: &PathBuf| path.to_string_lossy().contains("spare-");
+    assert!(!world.files().paths().iter().any(is_spare));
+    assert_eq!(outcome, Ok(()));
 }

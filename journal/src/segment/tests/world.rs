@@ -284,9 +284,16 @@ impl World {
 
     fn reopen(&mut self) -> Check {
         let (recovered, found) = loop {
+            let before = self.node.files.paths();
             let opened = self.node.open();
             if opened.is_ok() {
-                let faults = self.new_faults();
+                let mut faults = self.new_faults();
+                // A spare holds nothing. Discarding it is the right answer to a failed change of its length.
+                for _ in 0..self.spares_discarded_since(&before) {
+                    if let Some(at) = faults.iter().position(|f| *f == (Call::Write, Fault::Io)) {
+                        faults.remove(at);
+                    }
+                }
                 self.taken_well(&faults)?;
             }
             let why = match opened {
@@ -319,6 +326,14 @@ impl World {
         self.rotted = None;
         self.cuts += usize::from(recovered.truncated_bytes > 0);
         self.compare(recovered, found)
+    }
+
+    /// How many of the spares among `before` are gone, and did not become editlogs.
+    fn spares_discarded_since(&self, before: &[PathBuf]) -> usize {
+        let (spares, editlogs) = (self.node.paths("spare-"), self.node.paths("editlog"));
+        let is_gone = |path: &&PathBuf| path.to_string_lossy().contains("/spare-") && !spares.contains(path);
+        let new_editlogs = editlogs.iter().filter(|path| !before.contains(path)).count();
+        before.iter().filter(is_gone).count().saturating_sub(new_editlogs)
     }
 
     /// Repairs what rotted, if that is what `error` says; `None` when it is to be tried again.

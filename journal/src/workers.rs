@@ -9,9 +9,11 @@ mod duty;
 mod pool;
 #[cfg(test)]
 mod tests;
+mod time_slice;
 mod timer;
 
 pub(crate) use duty::Duty;
+pub(crate) use time_slice::TimeSlice;
 
 use redoubt_env::Env;
 use std::io;

@@ -1,6 +1,7 @@
-//! The bases as the node's tasks see them: all that blocks is done by one thread.
+//! The bases as the node's tasks see them: workers do all that blocks, one job after the other.
 
 use super::shelf::{Part, PutError, ReadBaseError, Shelf, ShelfRoom};
+use crate::workers::Duty;
 use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_types::{Base, BaseName};
@@ -15,6 +16,7 @@ type Job = Box<dyn FnOnce(&mut Shelf) + Send>;
 #[derive(Clone)]
 pub struct BaseStore {
     jobs: mpsc::Sender<Job>,
+    worker: Duty,
     held: watch::Sender<Vec<Base>>,
 }
 
@@ -38,12 +40,12 @@ impl BaseStore {
         let mut shelf = Shelf::open(env.files().clone(), dir)?;
         let held = watch::Sender::new(shelf.held());
         let (jobs, inbox) = mpsc::channel::<Job>();
-        env.spawn_thread("bases", move || {
-            while let Ok(job) = inbox.recv() {
-                job(&mut shelf);
-            }
+        let worker = Duty::new(env);
+        worker.assign(move || {
+            inbox.try_iter().for_each(|job| job(&mut shelf));
+            None
         })?;
-        Ok(BaseStore { jobs, held })
+        Ok(BaseStore { jobs, worker, held })
     }
 
     /// The bases that are held whole under the data directory `dir`, nothing in it being changed. Blocks.
@@ -76,6 +78,7 @@ impl BaseStore {
             drop(answer.send(done));
         });
         self.jobs.send(job).map_err(|_| ended())?;
+        self.worker.wake();
         answered.await.map_err(|_| ended())
     }
 

@@ -9,15 +9,19 @@ use super::machine::{JournalState, Machine};
 use super::types::entry_from_disk;
 use crate::append::{EntryIndex, IndexEntry, Seek};
 use crate::segment::{ReadError, Storage};
+use crate::workers::{Duty, TimeSlice};
 use redoubt_env::Env;
 use redoubt_types::ClusterId;
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// Pages in memory at most, each of [`CheckpointEvery`] entries: 12 MiB of small entries in all.
 const PAGES_MAX: usize = 8;
+/// How long a page stays in memory at most. A reader that still needs it makes it again.
+const PAGES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
 
 /// The index between two checkpoints.
 #[derive(Debug)]
@@ -53,18 +57,30 @@ pub(super) struct Pages {
     storage: Storage,
     every: CheckpointEvery,
     /// The most recently used in front.
-    recent: Mutex<VecDeque<Arc<Page>>>,
+    recent: Arc<Mutex<VecDeque<Arc<Page>>>>,
+    /// Empties `recent`.
+    expiry: Duty,
     /// One is made at a time: readers that want the same one wait for it.
     making: tokio::sync::Mutex<()>,
 }
 
 impl Pages {
     pub(super) fn new(env: Env, storage: Storage, every: CheckpointEvery) -> Self {
+        let recent = Arc::new(Mutex::new(VecDeque::new()));
+        let (expiry, pages) = (Duty::new(&env), recent.clone());
+        let expire = move || {
+            pages.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            None
+        };
+        if let Err(error) = expiry.assign(expire) {
+            tracing::warn!(%error, "no thread can be started: pages of the index stay in memory");
+        }
         Pages {
             env,
             storage,
             every,
-            recent: Mutex::default(),
+            recent,
+            expiry,
             making: tokio::sync::Mutex::default(),
         }
     }
@@ -129,6 +145,7 @@ impl Pages {
         let mut recent = self.recent();
         recent.push_front(page.clone());
         recent.truncate(PAGES_MAX);
+        self.expiry.wake_within(PAGES_EXPIRE_AFTER);
         Ok(page)
     }
 
@@ -169,6 +186,7 @@ impl Pages {
     pub(super) async fn state_at(&self, machine: &Machine, index: u64) -> Result<JournalState, ReadError> {
         let cluster = machine.state().admission.cluster();
         let mut state = self.state_before(machine, Seek::Log(index), cluster)?;
+        let mut slice = TimeSlice::new(&self.env);
         while state.next() < index {
             let next = state.next();
             let unreadable = |e: io::Error| ReadError::Io {
@@ -180,6 +198,7 @@ impl Pages {
                 .read(next, index, RAFT_BATCH_BYTES_MAX as u64)
                 .await?;
             for record in records {
+                slice.yield_if_over().await;
                 let entry = entry_from_disk(record).map_err(unreadable)?;
                 state.apply(&entry, &self.env).map_err(unreadable)?;
             }
@@ -197,6 +216,7 @@ impl Pages {
         cluster: Option<ClusterId>,
     ) -> Result<Page, ReadError> {
         let mut state = self.state_before(machine, seek, cluster)?;
+        let mut slice = TimeSlice::new(&self.env);
         while state.next() < end {
             let next = state.next();
             let unreadable = |e: io::Error| ReadError::Io {
@@ -207,6 +227,7 @@ impl Pages {
             let end = end.min(next.saturating_add(left.entries));
             let bytes = left.bytes.min(RAFT_BATCH_BYTES_MAX as u64);
             for record in self.storage.read(next, end, bytes).await? {
+                slice.yield_if_over().await;
                 let entry = entry_from_disk(record).map_err(unreadable)?;
                 state.apply(&entry, &self.env).map_err(unreadable)?;
                 let Some(checkpoint) = state.checkpoint() else {

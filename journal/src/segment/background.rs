@@ -1,25 +1,49 @@
 //! What is done behind the log's back, as long as it is open: reading all files again, making spares, merging.
+//!
+//! Each job runs when an event makes it due. It polls only while the disk refuses what it needs.
 
 use super::core::{Core, Op};
 use super::merge::{Merge, Merging, Stopped};
 use super::scrub::{Checked, Scrub};
 use super::state::lock;
+use crate::workers::Duty;
+use redoubt_env::Env;
+use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc;
-use std::sync::mpsc::{RecvTimeoutError, TryRecvError};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// What a thread does until it hears that the storage ended.
-pub(crate) type Again = fn(&Core, &mpsc::Receiver<()>);
+/// Gives the background duties their steps, and sets their first alarms.
+pub(crate) fn start(core: &Arc<Core>, env: &Env) -> io::Result<()> {
+    let (duties, options) = (&core.duties, &core.options);
+    assign(core, &duties.remove, remove_step)?;
+    assign(core, &duties.provide, provide_step)?;
+    assign(core, &duties.merge, merge_steps(env.clone()))?;
+    assign(core, &duties.scrub, scrub_step)?;
+    assign(core, &duties.revive, revive_step)?;
+    duties.provide.wake();
+    duties.merge.wake_within(options.merge_every);
+    duties
+        .scrub
+        .wake_within(first_scrub_after(options.scrub_every, env.random_bytes()));
+    duties.revive.wake_within(REVIVE_EVERY);
+    Ok(())
+}
 
-/// The threads, by name.
-pub(crate) const ALL: [(&str, Again); 5] = [
-    ("storage-scrub", scrub_again_and_again),
-    ("storage-space", provide_again_and_again),
-    ("storage-merge", merge_again_and_again),
-    ("storage-trim", remove_again_and_again),
-    ("storage-metadata", revive_again_and_again),
-];
+/// The step runs only until the storage ends, and does not keep it alive.
+fn assign(
+    core: &Arc<Core>,
+    duty: &Duty,
+    mut step: impl FnMut(&Core) -> Option<Duration> + Send + 'static,
+) -> io::Result<()> {
+    let core = Arc::downgrade(core);
+    duty.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
+}
+
+/// A random time in the second half of the period. A node opens all its journals at once, and they should not scrub at once.
+fn first_scrub_after(every: Duration, random: [u8; 2]) -> Duration {
+    every - every / (2 << u16::BITS) * u32::from(u16::from_le_bytes(random))
+}
 
 fn scrub(core: &Core) -> Scrub {
     Scrub {
@@ -30,15 +54,10 @@ fn scrub(core: &Core) -> Scrub {
     }
 }
 
-/// Waits; `false` when the storage ended.
-fn waits(ended: &mpsc::Receiver<()>, how_long: Duration) -> bool {
-    ended.recv_timeout(how_long) == Err(RecvTimeoutError::Timeout)
-}
-
 /// Waits for each bytes as long as they may take.
-fn pace(ended: &mpsc::Receiver<()>, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
+fn pace(core: &Core, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
     let per_second = bytes_per_second.max(1) as f64;
-    move |bytes| waits(ended, Duration::from_secs_f64(bytes as f64 / per_second))
+    move |bytes| core.pause(Duration::from_secs_f64(bytes as f64 / per_second))
 }
 
 /// As of [`Storage::check`](super::Storage::check); `work` has what is queued worked off.
@@ -69,40 +88,39 @@ pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl F
     checked
 }
 
-/// Pause between two looks at the spares: what a roll may take and find nothing filled.
+/// How often a disk that refuses is asked again for spares.
 const PROVIDE_EVERY: Duration = Duration::from_millis(250);
 /// Pause between two steps of filling: so that the log's own syncs have the disk most of the time.
 const FILL_EVERY: Duration = Duration::from_millis(20);
 
-/// Keeps spares for the log, until `ended` is.
-fn provide_again_and_again(core: &Core, ended: &mpsc::Receiver<()>) {
-    while ended.try_recv() == Err(TryRecvError::Empty) && !core.is_closed() {
-        let pause = match core.held.change(|| core.space.provide()).unwrap_or(Ok(false)) {
-            Ok(true) => FILL_EVERY,
-            Ok(false) => PROVIDE_EVERY,
-            Err(error) => {
-                tracing::warn!(%error, "no spare segment can be made");
-                PROVIDE_EVERY
-            }
-        };
-        core.space.wait(pause);
+/// Takes one step towards the spares that the log should have.
+fn provide_step(core: &Core) -> Option<Duration> {
+    if core.space.is_starved() {
+        core.duties.remove.wake();
+    }
+    match core.held.change(|| core.space.provide())? {
+        Ok(_) if core.space.is_short() => Some(Duration::ZERO),
+        Ok(true) => Some(FILL_EVERY),
+        Ok(false) => core.space.lacks_anything().then_some(PROVIDE_EVERY),
+        Err(error) => {
+            tracing::warn!(%error, "no spare segment can be made");
+            Some(PROVIDE_EVERY)
+        }
     }
 }
 
-/// Reads all files again, until `ended` is.
-fn scrub_again_and_again(core: &Core, ended: &mpsc::Receiver<()>) {
-    while waits(ended, core.options.scrub_every) && !core.is_closed() {
-        let mut pace = pace(ended, core.options.scrub_bytes_per_second);
-        let checked = check(core, &mut pace, || {});
-        for why in &checked.unchecked {
-            tracing::warn!("could not be checked: {why}");
-        }
-        tracing::info!(
-            bytes = checked.bytes,
-            damaged = checked.rot.len(),
-            "read all files again"
-        );
+/// Reads all files again.
+fn scrub_step(core: &Core) -> Option<Duration> {
+    let checked = check(core, &mut pace(core, core.options.scrub_bytes_per_second), || {});
+    for why in &checked.unchecked {
+        tracing::warn!("could not be checked: {why}");
     }
+    tracing::info!(
+        bytes = checked.bytes,
+        damaged = checked.rot.len(),
+        "read all files again"
+    );
+    Some(core.options.scrub_every)
 }
 
 /// As of [`Storage::merge`](super::Storage::merge).
@@ -131,13 +149,17 @@ pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
 /// How many times longer the pause is after an attempt that came to nothing.
 const MERGE_LATER: u32 = 6;
 
-/// Merges small editlogs, until `ended` is.
-fn merge_again_and_again(core: &Core, ended: &mpsc::Receiver<()>) {
-    let (mut pause, mut told) = (core.options.merge_every, String::new());
-    while waits(ended, pause) && !core.is_closed() {
+/// Each step merges one run of small editlogs.
+fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
+    let (mut last_attempt, mut pause, mut told) = (env.now(), Duration::ZERO, String::new());
+    move |core| {
+        // A roll does not shorten the pause.
+        if let Some(left) = pause.checked_sub(env.now().since(last_attempt)) {
+            return Some(left);
+        }
         pause = core.options.merge_every;
-        match merge(core, &mut pace(ended, core.options.merge_bytes_per_second)) {
-            Merging::Nothing => {}
+        match merge(core, &mut pace(core, core.options.merge_bytes_per_second)) {
+            Merging::Nothing => return None,
             Merging::Done { files, bytes } => tracing::info!(files, bytes, "merged editlogs into one"),
             Merging::NotNow(why) => {
                 if why != told {
@@ -147,10 +169,12 @@ fn merge_again_and_again(core: &Core, ended: &mpsc::Receiver<()>) {
                 pause = pause.saturating_mul(MERGE_LATER);
             }
         }
+        last_attempt = env.now();
+        Some(pause)
     }
 }
 
-/// How often it is looked for files of what was trimmed.
+/// How often a disk that refuses is asked again to remove trimmed files.
 const REMOVE_EVERY: Duration = Duration::from_millis(500);
 /// Pause between two files: their blocks are given back while the log's own syncs wait.
 const NEXT_FILE_AFTER: Duration = Duration::from_millis(20);
@@ -185,23 +209,35 @@ pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) 
     }
 }
 
-/// Removes the files of what was trimmed, until `ended` is.
-fn remove_again_and_again(core: &Core, ended: &mpsc::Receiver<()>) {
-    while waits(ended, REMOVE_EVERY) && !core.is_closed() {
-        core.begin_meanwhile();
-        let files = remove_trimmed(core, &mut |_| !core.is_closed() && waits(ended, NEXT_FILE_AFTER));
-        if files > 0 {
-            tracing::info!(files, "removed editlogs that a base covers");
-        }
+/// Removes the files of what was trimmed.
+fn remove_step(core: &Core) -> Option<Duration> {
+    core.begin_meanwhile();
+    let files = remove_trimmed(core, &mut |_| core.pause(NEXT_FILE_AFTER));
+    if files > 0 {
+        tracing::info!(files, "removed editlogs that a base covers");
     }
+    let some_are_left = lock(&core.shared).first_segment > core.removed_before.load(Ordering::SeqCst);
+    some_are_left.then_some(REMOVE_EVERY)
 }
 
 /// How often a store of metadata that could not be opened is tried again.
 const REVIVE_EVERY: Duration = Duration::from_secs(10);
 
-/// Has the metadata go back to its disk once that takes it, until `ended` is.
-fn revive_again_and_again(core: &Core, ended: &mpsc::Receiver<()>) {
-    while waits(ended, REVIVE_EVERY) && !core.is_closed() {
-        core.revive_metadata();
+/// Has the metadata go back to its disk, if that takes it.
+fn revive_step(core: &Core) -> Option<Duration> {
+    core.revive_metadata();
+    core.metadata_needs_revival().then_some(REVIVE_EVERY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_scrubs_are_spread_over_the_second_half_of_the_period() {
+        let day = Duration::from_secs(24 * 3600);
+        let hours = [0, 0x8000, u16::MAX].map(|r| first_scrub_after(day, r.to_le_bytes()).as_secs() / 3600);
+        assert_eq!(hours, [24, 18, 12]);
+        assert!(first_scrub_after(Duration::MAX, [255; 2]) > Duration::MAX / 2);
     }
 }

@@ -41,6 +41,12 @@ impl Batch {
         self.bytes += span;
     }
 
+    /// Gives back the memory that it does not use.
+    pub(crate) fn shrink(&mut self) {
+        self.copied.shrink_to_fit();
+        self.pieces.shrink_to_fit();
+    }
+
     fn copy(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             return;

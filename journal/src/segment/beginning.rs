@@ -250,7 +250,12 @@ mod tests {
             execution: Execution::Immediate,
             ..Options::default()
         };
-        let space = Space::open(&shared, dir, &options).unwrap();
+        let space = Space::open(
+            &redoubt_env::Env::real().with_files(shared.clone()),
+            dir,
+            &options,
+        )
+        .unwrap();
         for segment in [1, 7] {
             beginning(segment).publish(&files, dir, &space).unwrap();
         }

@@ -14,6 +14,8 @@ pub(crate) struct Cache {
     bytes: u64,
     pushed: u64,
     written: u64,
+    /// What `written` was at the last sweep.
+    swept: u64,
 }
 
 impl Cache {
@@ -44,6 +46,16 @@ impl Cache {
             let evicted = self.records.pop_front();
             self.bytes -= evicted.map_or(0, |(_, r)| r.payload.len() as u64);
         }
+    }
+
+    /// Evicts the records that were in their files at the last sweep already. Returns whether records are left.
+    pub(crate) fn sweep(&mut self) -> bool {
+        let old = self.records.partition_point(|(number, _)| *number <= self.swept);
+        let evicted = self.records.drain(..old);
+        self.bytes -= evicted.map(|(_, r)| r.payload.len() as u64).sum::<u64>();
+        self.records.shrink_to(2 * self.records.len());
+        self.swept = self.written;
+        !self.records.is_empty()
     }
 
     /// The first cached index.

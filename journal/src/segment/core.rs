@@ -3,16 +3,17 @@
 //! Promises that answers come in the order of submission, each after everything before it is durable, and
 //! that the first failed write or sync is the last: all later operations fail with it.
 
+mod drive;
+mod turn;
+
 use super::beginning::Beginning;
-use super::end::END;
+use super::duties::Duties;
 use super::error::Failure;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::held::{Held, Hold};
 use super::layout;
-use super::metadata::{self, KeyValue, Metadata};
+use super::metadata::{KeyValue, Metadata};
 use super::model::{Identity, LogId, LogRecord, Options, Vote};
-use super::open;
-use super::persisted::{encode_identity, encode_vote};
 use super::scrub::{Known, Rot};
 use super::slots::Slots;
 use super::slow::SyncTimes;
@@ -20,7 +21,8 @@ use super::space::Space;
 use super::state::{Shared, lock};
 use super::summary;
 use super::tally::DiskTally;
-use super::writer::Writer;
+use super::writer::{Change, Writer};
+use redoubt_env::Env;
 use redoubt_env::files::Files;
 use std::collections::VecDeque;
 use std::io;
@@ -92,7 +94,11 @@ pub(crate) struct Io {
 /// The queue, its worker's state, and the log as it reads.
 pub(crate) struct Core {
     queue: Mutex<Queue>,
+    /// A busy log's thread waits here for the next operation.
     wake: Condvar,
+    /// Background work pauses here.
+    ended: Condvar,
+    pub(crate) duties: Duties,
     io: Mutex<Option<Io>>,
     pub(crate) shared: Arc<Mutex<Shared>>,
     pub(crate) known: Arc<Known>,
@@ -116,10 +122,8 @@ pub(crate) struct Core {
     metadata: Weak<dyn Metadata>,
 }
 
-/// How old what the file beside the log says may be. It costs two syncs.
-const TESTIFY_EVERY: Duration = Duration::from_secs(1);
-
-type Answer = (Done, Result<(), Failure>);
+/// How long after a trim its files are removed.
+const REMOVE_AFTER: Duration = Duration::from_millis(250);
 
 impl Core {
     pub(crate) fn new(
@@ -127,7 +131,7 @@ impl Core {
         shared: Arc<Mutex<Shared>>,
         known: Known,
         space: Arc<Space>,
-        files: Arc<dyn Files>,
+        env: &Env,
         options: Options,
         dir: PathBuf,
     ) -> Self {
@@ -141,11 +145,13 @@ impl Core {
             sync_times: io.writer.sync_times(),
             queue: Mutex::default(),
             wake: Condvar::new(),
+            ended: Condvar::new(),
+            duties: Duties::new(env, space.provider().clone()),
             io: Mutex::new(Some(io)),
             shared,
             known: Arc::new(known),
             space,
-            files,
+            files: env.files().clone(),
             closed: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             rot: watch::Sender::new(None),
@@ -169,6 +175,13 @@ impl Core {
         if let Some(metadata) = self.metadata.upgrade() {
             metadata.revive();
         }
+    }
+
+    /// See [`Metadata::needs_revival`].
+    pub(crate) fn metadata_needs_revival(&self) -> bool {
+        self.metadata
+            .upgrade()
+            .is_some_and(|metadata| metadata.needs_revival())
     }
 
     /// Where the damage is that was met in reading `index`.
@@ -198,7 +211,7 @@ impl Core {
 
     pub(crate) fn submit(&self, op: Op) {
         lock(&self.queue).ops.push_back(op);
-        self.wake.notify_one();
+        self.wake_writer();
         self.fail_if_closed();
     }
 
@@ -217,7 +230,7 @@ impl Core {
         let op = make(&mut lock(&self.shared));
         queue.ops.push_back(op);
         drop(queue);
-        self.wake.notify_one();
+        self.wake_writer();
         self.fail_if_closed();
     }
 
@@ -230,49 +243,31 @@ impl Core {
     pub(crate) fn abandon(&self) {
         self.space.ends();
         lock(&self.queue).abandoned = true;
+        self.ended.notify_all();
+        self.wake_writer();
+    }
+
+    /// Whether the storage was closed or abandoned.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_closed() || lock(&self.queue).abandoned
+    }
+
+    /// Wakes one thread at most: the writer either waits on `wake`, or has no thread.
+    fn wake_writer(&self) {
+        self.duties.write.wake();
         self.wake.notify_one();
     }
 
-    /// The worker: returns once the storage is closed or abandoned.
-    pub(crate) fn run(&self) {
-        while self.wait() {
-            if self.turn() == 0 {
-                self.idle();
-            }
-            self.testify(TESTIFY_EVERY);
+    /// Tells readers what `writer` has made durable, up to the record with `number`.
+    fn written(&self, writer: &mut Writer, number: u64) {
+        let changes = writer.take_changes();
+        let has_rolled = changes
+            .iter()
+            .any(|change| matches!(change, Change::Opened { .. }));
+        lock(&self.shared).written(changes, number, writer.durable(), self.options.cache_bytes);
+        if has_rolled {
+            self.duties.merge.wake_within(self.options.merge_every);
         }
-        lock(&self.io).take();
-        self.closed.store(true, Ordering::SeqCst);
-        self.fail_if_closed();
-    }
-
-    /// Waits for an operation, or until the log was quiet for so long that it wants a mark, or to be testified to. `false`
-    /// when it is over.
-    fn wait(&self) -> bool {
-        let quiet_for = match &*lock(&self.io) {
-            None => return false,
-            Some(_) if self.failed.borrow().is_some() => None,
-            Some(io) if io.writer.wants_mark() => Some(self.options.idle_after),
-            Some(io) if io.writer.wants_witness() => Some(TESTIFY_EVERY),
-            Some(_) => None,
-        };
-        let mut queue = lock(&self.queue);
-        while queue.ops.is_empty() && !queue.abandoned {
-            if let Some(quiet_for) = quiet_for {
-                let waited = self.wake.wait_timeout(queue, quiet_for);
-                let (q, timeout) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
-                if timeout.timed_out() {
-                    return !q.abandoned;
-                }
-                queue = q;
-            } else {
-                queue = self
-                    .wake
-                    .wait(queue)
-                    .unwrap_or_else(std::sync::PoisonError::into_inner);
-            }
-        }
-        !queue.abandoned
     }
 
     /// Works off what is queued, one batch of it at most; returns the number of operations.
@@ -280,19 +275,7 @@ impl Core {
         let mut io = lock(&self.io);
         let ops = self.take_batch();
         let count = ops.len();
-        let mut turn = Turn {
-            core: self,
-            waiting: Vec::new(),
-            answers: Vec::new(),
-            number: 0,
-        };
-        for op in ops {
-            turn.op(&mut io, op);
-        }
-        if let Some(open) = io.as_mut() {
-            turn.settle(&mut open.writer);
-        }
-        let answers = turn.answers;
+        let answers = turn::work_off(self, &mut io, ops);
         // Answered without the lock: whoever is answered may submit again.
         drop(io);
         for (done, result) in answers {
@@ -310,9 +293,11 @@ impl Core {
     /// is never quiet because a lease is renewed: what was written since the file said so would be missed by nobody if its file
     /// were cut short.
     pub(crate) fn testify(&self, at_least: Duration) {
-        self.unless_failed(|io| match io.writer.testimony_is_due(at_least) {
-            true => io.writer.testify(),
-            false => Ok(()),
+        self.unless_failed(|io| {
+            match io.writer.wants_witness() && io.writer.testimony_due_in(at_least).is_zero() {
+                true => io.writer.testify(),
+                false => Ok(()),
+            }
         });
     }
 
@@ -374,6 +359,7 @@ impl Core {
                 beginning.publish(&*self.files, &self.dir, &self.space)?;
             }
             lock(&self.shared).trim(segment, trimmed);
+            self.duties.remove.wake_within(REMOVE_AFTER);
             Ok(())
         });
         begun.unwrap_or_else(|| Err(self.closed()))
@@ -406,7 +392,7 @@ impl Core {
                 lock(&self.queue)
                     .ops
                     .push_front(Op::Begin { trimmed, state, done });
-                self.wake.notify_one();
+                self.wake_writer();
                 self.fail_if_closed();
             }
             begun => {
@@ -435,212 +421,4 @@ fn keep_first<T>(told: &watch::Sender<Option<T>>, value: T) {
         first.get_or_insert(value);
         is_first
     });
-}
-
-/// One batch being worked off.
-struct Turn<'a> {
-    core: &'a Core,
-    /// Wait for the next sync.
-    waiting: Vec<Done>,
-    answers: Vec<Answer>,
-    /// Number of the last record staged.
-    number: u64,
-}
-
-impl Turn<'_> {
-    fn op(&mut self, slot: &mut Option<Io>, op: Op) {
-        let failed = self.core.failed.borrow().clone();
-        let op = match op {
-            Op::Close(done) if slot.is_none() && failed.is_none() => {
-                return self.answers.push((done, Ok(())));
-            }
-            op => op,
-        };
-        let (Some(io), None) = (slot.as_mut(), &failed) else {
-            let failure = failed.unwrap_or_else(|| self.core.closed());
-            if let Some(done) = op.done() {
-                self.answers.push((done, Err(failure)));
-            }
-            return;
-        };
-        match op {
-            Op::Append {
-                records,
-                last_number,
-                done,
-            } => {
-                self.waiting.push(done);
-                for record in &records {
-                    if let Err(failure) = io.writer.append(record) {
-                        return self.fail(failure);
-                    }
-                    if io.writer.batch_bytes() >= self.core.options.batch_bytes
-                        && let Err(failure) = io.writer.flush()
-                    {
-                        return self.fail(failure);
-                    }
-                }
-                self.number = last_number;
-            }
-            Op::Truncate { first_removed, done } => {
-                io.writer.truncate(first_removed);
-                self.waiting.push(done);
-            }
-            Op::Begin { trimmed, state, done } => self.begin(io, trimmed, state, done),
-            Op::Committed { end } => io.writer.set_committed(end),
-            Op::Keep { key, value } => {
-                if let Err(error) = io.metadata.put(&key, &value) {
-                    tracing::warn!(%error, "the metadata can't be written: what it lacks is rebuilt");
-                }
-            }
-            Op::Forget { key } => {
-                if let Err(error) = io.metadata.remove(&key) {
-                    tracing::warn!(%error, "the metadata can't be written: what it has too much takes room");
-                }
-            }
-            Op::ForgetBetween { from, to } => metadata::forget_between(&*io.metadata, &from, &to),
-            Op::Vote(vote, done) => self.slots(io, done, |io| io.vote.save(&encode_vote(Some(vote)))),
-            Op::Identity(identity, done) => {
-                self.slots(io, done, |io| io.identity.save(&encode_identity(&identity)));
-            }
-            Op::CheckSlots(answer) => self.check_slots(io, answer),
-            Op::Close(done) => self.close(slot, done),
-        }
-    }
-
-    /// A slot file is written only after everything submitted before it is durable.
-    fn slots(&mut self, io: &mut Io, done: Done, save: impl FnOnce(&mut Io) -> Result<(), Failure>) {
-        self.settle(&mut io.writer);
-        self.waiting.push(done);
-        if self.core.failed.borrow().is_some() {
-            return self.settle(&mut io.writer);
-        }
-        match save(io) {
-            Ok(()) => self.settle(&mut io.writer),
-            Err(failure) => self.fail(failure),
-        }
-    }
-
-    /// Has the log begin behind `trimmed`, in the last file that holds no later record than the one behind it as its first; in a new
-    /// one, when it holds no later record at all.
-    ///
-    /// The order matters: the beginning is durable before readers, and whoever removes files, are told (`every_call_may_fail…`).
-    fn begin(&mut self, io: &mut Io, trimmed: LogId, state: Vec<u8>, done: Done) {
-        self.settle(&mut io.writer);
-        self.waiting.push(done);
-        if self.core.failed.borrow().is_none() {
-            let begun = self.begun(io, trimmed, state);
-            if let Err(failure) = begun {
-                return self.fail(failure);
-            }
-        }
-        self.settle(&mut io.writer);
-    }
-
-    fn begun(&mut self, io: &mut Io, trimmed: LogId, state: Vec<u8>) -> Result<(), Failure> {
-        let core = self.core;
-        let next = trimmed.index + 1;
-        let goes_on = lock(&core.shared).ids.end > next;
-        let anew = match goes_on {
-            true => None,
-            false => Some(io.writer.begin_anew(next)?),
-        };
-        let (changes, durable) = (io.writer.take_changes(), io.writer.durable());
-        lock(&core.shared).written(changes, self.number, durable, core.options.cache_bytes);
-        let mut waited = false;
-        loop {
-            let mut begun = core.begin_in(anew, trimmed, &state);
-            if matches!(&begun, Err(failure) if failure.is_for_want_of_room()) {
-                // Not under the lock: what frees room may need it.
-                match core.space.makes_way() {
-                    Ok(true) => {
-                        waited = true;
-                        continue;
-                    }
-                    Ok(false) => {}
-                    Err(failure) => begun = Err(failure),
-                }
-            }
-            if waited {
-                core.space.found_room();
-            }
-            return begun;
-        }
-    }
-
-    fn check_slots(&mut self, io: &mut Io, answer: Box<dyn FnOnce(Vec<&'static str>) + Send>) {
-        let mut mended = Vec::new();
-        for (name, slots) in [(open::VOTE, &mut io.vote), (open::IDENTITY, &mut io.identity)] {
-            match slots.mend() {
-                Ok(true) => mended.push(name),
-                Ok(false) => {}
-                Err(failure) => return self.fail(failure),
-            }
-        }
-        match io.writer.mend_end() {
-            Ok(true) => mended.push(END),
-            Ok(false) => {}
-            Err(failure) => return self.fail(failure),
-        }
-        answer(mended);
-    }
-
-    fn close(&mut self, slot: &mut Option<Io>, done: Done) {
-        if let Some(io) = slot.as_mut() {
-            self.settle(&mut io.writer);
-            if self.core.failed.borrow().is_none()
-                && let Err(failure) = io.writer.mark().and_then(|()| io.writer.testify())
-            {
-                match failure.is_for_want_of_room() {
-                    // All that was answered is durable. The next start only reads more for it.
-                    true => tracing::warn!(%failure, "the log's end is not noted"),
-                    false => self.fail(failure),
-                }
-            }
-            if let Err(error) = io.metadata.flush() {
-                tracing::warn!(%error, "could not flush the metadata: what it lacks is rebuilt");
-            }
-        }
-        *slot = None;
-        self.core.closed.store(true, Ordering::SeqCst);
-        let result = self.core.failed.borrow().clone().map_or(Ok(()), Err);
-        self.answers.push((done, result));
-    }
-
-    /// Makes the batch durable and answers all that waits for it.
-    fn settle(&mut self, writer: &mut Writer) {
-        if self.core.failed.borrow().is_none() {
-            match writer.flush() {
-                Ok(()) => {
-                    let changes = writer.take_changes();
-                    let cache_bytes = self.core.options.cache_bytes;
-                    lock(&self.core.shared).written(changes, self.number, writer.durable(), cache_bytes);
-                }
-                Err(failure) => self.core.fail(failure),
-            }
-        }
-        let result = self.core.failed.borrow().clone().map_or(Ok(()), Err);
-        self.answers
-            .extend(self.waiting.drain(..).map(|done| (done, result.clone())));
-    }
-
-    fn fail(&mut self, failure: Failure) {
-        self.core.fail(failure.clone());
-        self.answers
-            .extend(self.waiting.drain(..).map(|done| (done, Err(failure.clone()))));
-    }
-}
-
-impl Op {
-    fn done(self) -> Option<Done> {
-        match self {
-            Op::Append { done, .. } | Op::Truncate { done, .. } | Op::Begin { done, .. } => Some(done),
-            Op::Vote(_, done) | Op::Identity(_, done) | Op::Close(done) => Some(done),
-            Op::Committed { .. }
-            | Op::Keep { .. }
-            | Op::Forget { .. }
-            | Op::ForgetBetween { .. }
-            | Op::CheckSlots(_) => None,
-        }
-    }
 }

@@ -12,9 +12,11 @@ mod beginning;
 mod behind;
 mod cache;
 mod core;
+mod duties;
 mod end;
 mod error;
 mod file;
+mod file_reads;
 mod format;
 mod found;
 #[cfg(any(test, fuzzing))]

@@ -89,7 +89,7 @@ pub struct Identity {
 /// Who runs the storage's work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// One thread for votes and log, one for reads that miss the cache.
+    /// The [workers](crate::workers): one at a time for votes and log, others for reads that miss the cache and for background work.
     Threads,
     /// Within the submitting call: for simulations. Marks are written by [`super::Storage::idle`].
     Immediate,
@@ -102,7 +102,7 @@ pub enum Execution {
 pub struct Options {
     /// Length at which a segment is sealed, bytes; a record that is larger has a longer segment of its own.
     pub segment_bytes: u32,
-    /// Bytes of payload kept in memory behind the log's end. Records not yet written stay beyond it.
+    /// Bytes of payload kept in memory behind the log's end, for 20 seconds at most. Records not yet written stay beyond it.
     pub cache_bytes: u64,
     /// How far a segment is filled with zeros ahead of its end, bytes, so that most syncs change no metadata.
     /// The batch that crosses what is filled pays for the next stretch: with 4 MiB the 99th percentile of
@@ -124,7 +124,7 @@ pub struct Options {
     pub merge_bytes: u64,
     /// So many are merged, or fewer that have half of [`Options::merge_bytes`] together.
     pub merge_at_files: usize,
-    /// How long after the last time it is seen whether there are editlogs to merge; with [`Execution::Threads`] only.
+    /// How long after a roll, or after the last merge, it is seen whether there are editlogs to merge; with [`Execution::Threads`] only.
     pub merge_every: Duration,
     /// How fast they are read and written at most, bytes per second.
     pub merge_bytes_per_second: u64,

@@ -62,8 +62,7 @@ pub(crate) fn open(
     if !names.iter().any(|n| n == IDENTITY) {
         format(env, dir, name, &options, &names)?;
     }
-    let space =
-        Space::open(env.files(), dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
+    let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
     let space = Arc::new(space);
     // All that is written from here on, but for what the log can do without.
     let patient = PatientFiles::new(env.files().clone(), space.clone());
@@ -122,7 +121,7 @@ pub(crate) fn open(
             Arc::new(Mutex::new(shared)),
             known,
             space,
-            env.files().clone(),
+            env,
             options,
             dir.to_owned(),
         ),

@@ -76,8 +76,9 @@ impl Reader {
         }
     }
 
-    /// Closes all files: one that was moved or removed takes room on the disk as long as it is open.
+    /// Closes all files: one that was moved or removed takes room on the disk as long as it is open. Gives back the memory too.
     pub(crate) fn rest(&mut self) {
+        self.places = VecDeque::new();
         self.open.clear();
     }
 

@@ -2,6 +2,8 @@
 
 mod files;
 mod handles;
+#[cfg(test)]
+mod tests;
 
 use super::error::OpenError;
 use super::metadata::{self, KeyValue, Metadata, SledMetadata};

@@ -16,10 +16,14 @@
 //! A call that the log can't do without may still find no room (`patient.rs`). What is in hand makes way for it then, and nothing new is
 //! made until it is through. The log can be trimmed meanwhile: the next beginning has a small spare of its own, [`FOR_BEGINNING`].
 
+mod provide;
+
 use super::error::Failure;
 use super::file;
 use super::model::{Execution, Options};
 use super::state::lock;
+use crate::workers::Duty;
+use redoubt_env::Env;
 use redoubt_env::files::{File, Files, Mode, is_no_room, set_aside};
 use std::collections::BTreeMap;
 use std::io;
@@ -34,8 +38,6 @@ const USED_PREFIX: &str = "used-";
 const FOR_BEGINNING: &str = "spare-beginning";
 /// Its bytes at most; less where segments are smaller. The state goes there twice: a thousand events, and what retries are known by, take 100 KB.
 const FOR_BEGINNING_BYTES: u64 = 512 * 1024;
-/// What is filled with zeros at once.
-const FILL_BYTES: u64 = 1024 * 1024;
 /// How long a call that found no room waits before it is made again.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// What is set aside for a segment beyond its length: marks, removals and a seal may follow its last record.
@@ -123,7 +125,9 @@ pub(crate) struct Space {
     /// `state`, which is never held during I/O: the writer looks at it with every batch.
     filling: Mutex<()>,
     state: Mutex<State>,
+    /// A call that found no room waits here.
     taken: Condvar,
+    provider: Duty,
     room: watch::Sender<Room>,
 }
 
@@ -133,7 +137,8 @@ fn number_of(prefix: &str, name: &str) -> Option<u32> {
 
 impl Space {
     /// Takes over the spares that lie in `dir`.
-    pub(crate) fn open(files: &Arc<dyn Files>, dir: &Path, options: &Options) -> io::Result<Space> {
+    pub(crate) fn open(env: &Env, dir: &Path, options: &Options) -> io::Result<Space> {
+        let files = env.files();
         let space = Space {
             files: files.clone(),
             dir: dir.to_owned(),
@@ -143,6 +148,7 @@ impl Space {
             filling: Mutex::default(),
             state: Mutex::default(),
             taken: Condvar::new(),
+            provider: Duty::new(env),
             room: watch::Sender::default(),
         };
         let mut found = BTreeMap::new();
@@ -182,6 +188,11 @@ impl Space {
         Ok(space)
     }
 
+    /// The duty that is woken whenever [`Space::provide`] gets something to do.
+    pub(crate) const fn provider(&self) -> &Duty {
+        &self.provider
+    }
+
     fn used_path(&self, number: u32) -> PathBuf {
         self.dir.join(format!("{USED_PREFIX}{number:010}"))
     }
@@ -202,6 +213,7 @@ impl Space {
     pub(crate) fn reuse(&self, number: u32) {
         lock(&self.state).used = Some((number, 0));
         self.taken.notify_all();
+        self.provider.wake();
     }
 
     fn path(&self, number: u32) -> PathBuf {
@@ -221,7 +233,7 @@ impl Space {
         let number = *state.spares.iter().max_by_key(|(_, filled)| **filled)?.0;
         let filled = state.spares.remove(&number)?;
         self.tell(&state);
-        self.taken.notify_all();
+        self.provider.wake();
         Some(Spare {
             path: self.path(number),
             filled,
@@ -231,6 +243,10 @@ impl Space {
     /// `left` bytes of the segment that is written to are still free, and allotted.
     pub(crate) fn active_has(&self, left: u64) {
         let mut state = lock(&self.state);
+        let half = self.segment_bytes / 2;
+        if left <= half && state.active_left > half {
+            self.provider.wake();
+        }
         state.active_left = left;
         self.tell(&state);
     }
@@ -253,6 +269,7 @@ impl Space {
     /// Takes the spare for the log's next beginning, if there is one.
     pub(crate) fn take_for_beginning(&self) -> Option<PathBuf> {
         let had = std::mem::take(&mut lock(&self.state).for_beginning);
+        self.provider.wake();
         had.then(|| self.dir.join(FOR_BEGINNING))
     }
 
@@ -351,6 +368,7 @@ impl Space {
             return Ok(false);
         }
         state.is_starved = true;
+        self.provider.wake();
         self.tell(&state);
         let woken = self.taken.wait_timeout(state, ASK_AGAIN);
         let (mut state, _) = woken.unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -363,6 +381,7 @@ impl Space {
         let mut state = lock(&self.state);
         state.is_claimed = false;
         state.is_starved = false;
+        self.provider.wake();
         self.tell(&state);
     }
 
@@ -403,178 +422,5 @@ impl Space {
     /// How much room there is.
     pub(crate) fn room(&self) -> watch::Receiver<Room> {
         self.room.subscribe()
-    }
-
-    /// Makes one spare, if one is missing, or fills one further. Returns whether there is more to do at once.
-    ///
-    /// # Errors
-    /// What the operating system says but that there is no space, which is what [`Space::room`] is for.
-    pub(crate) fn provide(&self) -> io::Result<bool> {
-        let (used, is_missing, for_beginning, is_claimed) = {
-            let state = lock(&self.state);
-            let is_missing = state.spares.len() < self.wanted();
-            (state.used, is_missing, state.for_beginning, state.is_claimed)
-        };
-        if is_claimed {
-            return self.give_back(used);
-        }
-        if self.is_provided && !for_beginning {
-            self.provide_for_beginning();
-        }
-        let is_done = match used {
-            Some((number, zeros)) if is_missing && zeros >= self.segment_bytes => self.promote(number)?,
-            _ if is_missing => self.make()?,
-            _ => self.fill()?,
-        };
-        match used {
-            // A disk that gives no more may still have one that only has to be made zeros.
-            Some((number, zeros)) if !is_done && zeros < self.segment_bytes => self.erase(number, zeros),
-            _ => Ok(is_done),
-        }
-    }
-
-    /// Gives the disk back what is in hand but no spare yet. Returns whether there was any.
-    fn give_back(&self, used: Option<(u32, u64)>) -> io::Result<bool> {
-        let Some((number, _)) = used else { return Ok(false) };
-        lock(&self.state).used = None;
-        self.files.remove(&self.used_path(number))?;
-        self.taken.notify_all();
-        Ok(true)
-    }
-
-    /// Makes the file that was a segment zeros from `zeros` on, a part at a time. Returns whether there is more to do at once.
-    fn erase(&self, number: u32, zeros: u64) -> io::Result<bool> {
-        let path = self.used_path(number);
-        let end = (zeros + FILL_BYTES).min(self.segment_bytes);
-        let erase = || {
-            let file = self.files.open(&path, Mode::Write)?;
-            if file.len()? > self.segment_bytes {
-                // One record was too large for a segment of the usual size.
-                file.set_len(self.segment_bytes)?;
-            }
-            self.set_aside(&*file)?;
-            file::write_zeros(&*file, zeros, end)?;
-            file.sync_data()
-        };
-        match erase() {
-            Ok(()) => {
-                lock(&self.state).used = Some((number, end));
-                Ok(true)
-            }
-            Err(e) => {
-                lock(&self.state).used = None;
-                self.files.remove(&path)?;
-                Err(e)
-            }
-        }
-    }
-
-    /// Makes the file that was a segment, and is zeros, a spare.
-    fn promote(&self, number: u32) -> io::Result<bool> {
-        let renamed = self.files.rename(&self.used_path(number), &self.path(number));
-        let named = renamed.and_then(|()| self.files.sync_dir(&self.dir));
-        let mut state = lock(&self.state);
-        state.used = None;
-        named?;
-        state.spares.insert(number, self.segment_bytes);
-        // With all of them there is nothing that the disk could refuse.
-        state.refused &= state.spares.len() < self.wanted();
-        self.tell(&state);
-        Ok(true)
-    }
-
-    /// Makes all spares that are missing, as far as the disk has room.
-    ///
-    /// # Errors
-    /// As of [`Space::provide`].
-    pub(crate) fn complete(&self) -> io::Result<()> {
-        while lock(&self.state).spares.len() < self.wanted() && self.provide()? {}
-        Ok(())
-    }
-
-    /// Waits until a spare is missing that the disk may have room for, for `most` at most.
-    pub(crate) fn wait(&self, most: Duration) {
-        let state = lock(&self.state);
-        if state.spares.len() < self.wanted() && !state.refused {
-            return;
-        }
-        // Whatever woke it, it looks.
-        drop(self.taken.wait_timeout(state, most));
-    }
-
-    fn make(&self) -> io::Result<bool> {
-        let number = lock(&self.state).number();
-        let path = self.path(number);
-        let made = match self
-            .may_make()
-            .and_then(|()| self.files.open(&path, Mode::CreateNew))
-        {
-            Ok(file) => self
-                .set_aside(&*file)
-                .and_then(|()| file.sync_data())
-                .and_then(|()| self.files.sync_dir(&self.dir)),
-            // Left by an earlier opening's last moment.
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => return Ok(true),
-            Err(e) => Err(e),
-        };
-        let mut state = lock(&self.state);
-        match made {
-            Ok(()) => {
-                state.spares.insert(number, 0);
-                state.refused = false;
-                self.tell(&state);
-                Ok(true)
-            }
-            Err(e) => {
-                // Whatever it was that the disk refused, it can't be relied on for more.
-                state.refused = true;
-                self.tell(&state);
-                // What is half made may hold the last blocks there are.
-                match self.files.remove(&path) {
-                    Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-                    _ => {}
-                }
-                match is_no_room(e.kind()) {
-                    true => Ok(false),
-                    false => Err(e),
-                }
-            }
-        }
-    }
-
-    /// Whether one more spare leaves enough for the next base.
-    fn may_make(&self) -> io::Result<()> {
-        let (next_base, is_claimed) = {
-            let state = lock(&self.state);
-            (state.next_base, state.is_claimed)
-        };
-        match !is_claimed && next_base.spares(self.segment_bytes, self.files.volume(&self.dir)?.free) {
-            true => Ok(()),
-            false => Err(io::ErrorKind::StorageFull.into()),
-        }
-    }
-
-    /// Fills the spare that comes next a little further, once the segment that is written to is half full.
-    fn fill(&self) -> io::Result<bool> {
-        let filling = lock(&self.filling);
-        let (number, filled) = {
-            let state = lock(&self.state);
-            let next = state.spares.iter().max_by_key(|(_, filled)| **filled);
-            let Some((&number, &filled)) = next.filter(|_| state.active_left <= self.segment_bytes / 2)
-            else {
-                return Ok(false);
-            };
-            (number, filled)
-        };
-        if filled >= self.segment_bytes {
-            return Ok(false);
-        }
-        let file = self.files.open(&self.path(number), Mode::Write)?;
-        let end = (filled + FILL_BYTES).min(self.segment_bytes);
-        file::write_zeros(&*file, filled, end)?;
-        lock(&self.state).spares.insert(number, end);
-        drop(filling);
-        file.sync_data()?;
-        Ok(end < self.segment_bytes)
     }
 }

@@ -4,6 +4,7 @@ use super::background;
 use super::core::{Core, Done, Op};
 use super::error::{Failure, OpenError, ReadError};
 use super::file;
+use super::file_reads::FileReads;
 use super::merge::Merging;
 use super::metadata::{KeyValue, Metadata};
 use super::model::{Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, Recovered, Vote};
@@ -18,10 +19,9 @@ use super::tally::DiskTally;
 use redoubt_env::Env;
 use std::io;
 use std::path::Path;
-use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 /// A node's log, vote and identity. Cheap to clone; when the last clone is dropped, work stops as in a crash.
 ///
@@ -38,26 +38,8 @@ pub struct Storage {
 
 struct Handle {
     core: Arc<Core>,
-    reads: Reads,
+    reads: FileReads,
     env: Env,
-    /// Their end is that of the threads which do what is never waited for.
-    _threads: Vec<mpsc::Sender<()>>,
-}
-
-/// How long nobody reads from files before they are closed.
-const READER_RESTS_AFTER: Duration = Duration::from_secs(5);
-
-/// How reads that miss the memory are made.
-enum Reads {
-    Inline(Mutex<Reader>),
-    Thread(mpsc::Sender<ReadJob>),
-}
-
-struct ReadJob {
-    start: u64,
-    end: u64,
-    bytes_max: u64,
-    answer: oneshot::Sender<Result<Vec<LogRecord>, ReadError>>,
 }
 
 /// Records being collected.
@@ -120,51 +102,25 @@ impl Storage {
         let (core, recovered) = open::open(env, dir, name, options, metadata)?;
         let core = Arc::new(core);
         let shared = core.shared.clone();
-        let mut reader = Reader::new(env.files().clone(), dir.to_owned(), shared, Some(summaries));
-        let mut threads = Vec::new();
+        let reader = Reader::new(env.files().clone(), dir.to_owned(), shared, Some(summaries));
         let reads = if options.execution == Execution::Threads {
-            let spawn = |name, run: Box<dyn FnOnce() + Send>| {
-                env.spawn_thread(name, run)
-                    .map_err(OpenError::io("start a thread for", dir))
-            };
             // Before anything is appended: else a fresh log would begin with no room.
             core.space
                 .complete()
                 .map_err(OpenError::io("make spare segments in", dir))?;
             core.space.waits();
-            let worker = core.clone();
-            spawn("storage-write", Box::new(move || worker.run()))?;
-            let (jobs, inbox) = mpsc::channel::<ReadJob>();
-            let serve = move || loop {
-                match inbox.recv_timeout(READER_RESTS_AFTER) {
-                    // A reader that gave up has dropped its end.
-                    Ok(job) => drop(job.answer.send(reader.read(job.start, job.end, job.bytes_max))),
-                    Err(RecvTimeoutError::Timeout) => reader.rest(),
-                    Err(RecvTimeoutError::Disconnected) => return,
-                }
+            let start = || {
+                let reads = FileReads::queued(env, reader)?;
+                background::start(&core, env)?;
+                core.drive(env).map(|()| reads)
             };
-            spawn("storage-read", Box::new(serve))?;
-            for (name, again_and_again) in background::ALL {
-                let (ends, ended) = mpsc::channel();
-                let core = core.clone();
-                spawn(name, Box::new(move || again_and_again(&core, &ended)))?;
-                threads.push(ends);
-            }
-            Reads::Thread(jobs)
+            start().map_err(OpenError::io("start a thread for", dir))?
         } else {
-            Reads::Inline(Mutex::new(reader))
+            FileReads::Inline(Mutex::new(reader))
         };
-        Ok((
-            Storage {
-                handle: Arc::new(Handle {
-                    core,
-                    reads,
-                    env: env.clone(),
-                    _threads: threads,
-                }),
-            },
-            recovered,
-        ))
+        let env = env.clone();
+        let handle = Arc::new(Handle { core, reads, env });
+        Ok((Storage { handle }, recovered))
     }
 
     /// Reads all files again, to see whether they still can be read; `pace` hears of the bytes as they are read and says
@@ -391,27 +347,7 @@ impl Storage {
     }
 
     async fn read_files(&self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
-        match &self.handle.reads {
-            Reads::Inline(reader) => self.noted(lock(reader).read(start, end, bytes_max)),
-            Reads::Thread(jobs) => {
-                let gone = || ReadError::Io {
-                    index: start,
-                    message: "the storage has ended".to_owned(),
-                };
-                let (answer, answered) = oneshot::channel();
-                let job = ReadJob {
-                    start,
-                    end,
-                    bytes_max,
-                    answer,
-                };
-                jobs.send(job).map_err(|_| gone())?;
-                self.noted(answered.await.map_err(|_| gone())?)
-            }
-        }
-    }
-
-    fn noted<T>(&self, read: Result<T, ReadError>) -> Result<T, ReadError> {
+        let read = self.handle.reads.read(start, end, bytes_max).await;
         let core = &self.handle.core;
         if let Err(ReadError::Damaged { index }) = &read
             && let Some(rot) = core.rot_at(*index)
@@ -483,6 +419,11 @@ impl Storage {
     #[cfg(test)]
     pub(crate) fn with_shared(&self, look: impl FnOnce(&super::state::Shared)) {
         look(&lock(&self.handle.core.shared));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.handle.core
     }
 
     fn work(&self) {

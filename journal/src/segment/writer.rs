@@ -103,6 +103,7 @@ pub(crate) struct Writer {
     committed_stated: u64,
     /// No record stands behind the newest mark.
     marked: bool,
+    batches_since_mark: u64,
 }
 
 impl Writer {
@@ -146,6 +147,7 @@ impl Writer {
             committed_end: reached.committed_end,
             committed_stated: reached.committed_end,
             marked: false,
+            batches_since_mark: 0,
         };
         writer.allot();
         Ok(writer)
@@ -225,6 +227,16 @@ impl Writer {
         !self.marked || self.committed_stated < self.committed_end.min(self.next_index)
     }
 
+    /// Whether batches follow each other with no time for a mark between them.
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.batches_since_mark > 1
+    }
+
+    /// Gives back the memory of earlier batches.
+    pub(crate) fn shrink(&mut self) {
+        self.batch.shrink();
+    }
+
     /// Writes and syncs the batch.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         if self.batch.bytes() == 0 {
@@ -249,6 +261,7 @@ impl Writer {
         let synced = file::sync(&*self.active.file, &self.path);
         lock(&self.sync_times).end(self.env.now());
         synced?;
+        self.batches_since_mark += 1;
         let segment = self.active.header.segment;
         self.durable = Position { segment, offset: end };
         self.behind
@@ -271,6 +284,7 @@ impl Writer {
         self.flush()?;
         if redoubt_env::planted::on("h07_no_mark") {
             self.marked = true;
+            self.committed_stated = self.committed_end;
             return Ok(());
         }
         self.stage(
@@ -288,6 +302,7 @@ impl Writer {
         }
         self.flush()?;
         self.marked = true;
+        self.batches_since_mark = 0;
         Ok(())
     }
 
@@ -311,9 +326,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether it says less than is so, and was written longer ago than `every`.
-    pub(crate) fn testimony_is_due(&self, every: Duration) -> bool {
-        self.wants_witness() && self.env.now().since(self.testified) >= every
+    /// How long it takes until that file is older than `every`.
+    pub(crate) fn testimony_due_in(&self, every: Duration) -> Duration {
+        every.saturating_sub(self.env.now().since(self.testified))
     }
 
     /// Makes copies in the file beside the log again that are damaged; whether there were any.

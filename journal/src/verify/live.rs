@@ -3,6 +3,7 @@
 
 use crate::raft::Node;
 use crate::tail::{Cursor, TailEvent};
+use crate::workers::{self, TimeSlice};
 use redoubt_types::{BootTime, Chain, Offset, payload_crc};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,10 +38,12 @@ pub enum Found {
 
 /// Checks `node`, up to offset `until` of the journal; `found` is told of it until it is closed.
 pub async fn live(node: Arc<Node>, until: Offset, found: mpsc::Sender<Found>) {
+    let measured = node.clone();
+    let log_bytes = workers::run(node.env(), move || measured.log_bytes().unwrap_or_default()).await;
     let mut check = Live {
         said_at: node.env().now(),
         bytes: 0,
-        of: node.log_bytes().unwrap_or_default() + until.get(),
+        of: log_bytes.unwrap_or_default() + until.get(),
         node,
         found,
     };
@@ -80,25 +83,19 @@ impl Live {
         }
     }
 
-    /// Reads every file, in a thread of its own.
+    /// Reads every file, on a worker.
     async fn files(&mut self) -> Result<(), String> {
         let (read, mut reads) = mpsc::channel(16);
-        let (checked, done) = tokio::sync::oneshot::channel();
         let node = self.node.clone();
-        let work = move || {
-            let all = node.check(&mut |bytes| read.blocking_send(bytes).is_ok());
-            // Nobody waits for it any more: then nobody is told.
-            drop(checked.send(all));
-        };
-        let started = self.node.env().spawn_thread("verify", work);
-        started.map_err(|e| format!("no thread can be started: {e}"))?;
+        let check = move || node.check(&mut |bytes| read.blocking_send(bytes).is_ok());
+        let done = workers::run(self.node.env(), check);
         while let Some(bytes) = reads.recv().await {
             self.read(bytes).await;
             if self.found.is_closed() {
                 return Ok(());
             }
         }
-        let checked = done.await.map_err(|_| "the node has ended".to_owned())?;
+        let checked = done.await.map_err(|e| format!("the files can't be read: {e}"))?;
         for rot in checked.rot {
             let path = rot.path.display();
             self.say(Found::Damage(format!("{path} is damaged at byte {}", rot.offset)))
@@ -157,7 +154,9 @@ impl Live {
         let damaged = |e: &dyn std::fmt::Display| Found::Damage(e.to_string());
         let opened = Cursor::open(self.node.clone(), at, true).await;
         let (mut cursor, ..) = opened.map_err(|e| unchecked(&e))?;
+        let mut slice = TimeSlice::new(self.node.env());
         while at < until {
+            slice.yield_if_over().await;
             let entry = match cursor.next().await {
                 Ok(TailEvent::Entry(_, entry)) => entry,
                 Ok(_) => continue,

@@ -6,6 +6,7 @@ mod faults;
 mod full_disk;
 mod golden;
 mod history;
+mod idle;
 mod merge;
 mod merge_and_damage;
 mod model;

@@ -13,7 +13,7 @@ fn space(node: &Node) -> Space {
         reserve_bytes: 2 * SEGMENT,
         ..node.options
     };
-    Space::open(&files, Path::new(DIR), &options).unwrap()
+    Space::open(&Env::real().with_files(files), Path::new(DIR), &options).unwrap()
 }
 
 fn room(space: &Space) -> Room {

@@ -1,0 +1,121 @@
+//! An idle log costs no thread, no polling and no cache, and events wake all that it needs.
+
+use super::*;
+use std::sync::mpsc;
+use std::time::Duration;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let env = Env::real();
+    let began = env.now();
+    while !holds() {
+        assert!(env.now().since(began) < DEADLINE, "never: {what}");
+        env.block(Duration::from_millis(2));
+    }
+}
+
+fn with_workers(seed: u64) -> Node {
+    let mut node = Node::new(seed);
+    node.options.execution = Execution::Threads;
+    node.options.reserve_bytes = 16 * 1024;
+    node.options.merge_every = Duration::from_millis(1);
+    node
+}
+
+/// Submits all records at once, and expects their answers in order.
+fn append_all(storage: &Storage, indexes: std::ops::Range<u64>) {
+    let (tell, told) = mpsc::channel();
+    for index in indexes.clone() {
+        let tell = tell.clone();
+        let done = move |result: io::Result<()>| tell.send((index, result.is_ok())).unwrap();
+        storage.append(vec![record(1, index, payload(1, index, 1000))], Box::new(done));
+    }
+    indexes.for_each(|index| assert_eq!(told.recv_timeout(DEADLINE), Ok((index, true))));
+}
+
+#[test]
+fn background_work_sleeps_until_an_event_makes_it_due() {
+    let node = with_workers(1);
+    let (storage, _) = node.open().unwrap();
+    let duties = &storage.core().duties;
+    let all_sleep = || {
+        [&duties.provide, &duties.merge, &duties.remove]
+            .iter()
+            .all(|duty| duty.is_asleep())
+    };
+    until("a new log sleeps", all_sleep);
+
+    append_all(&storage, 0..6);
+    let is_filled = |path: &PathBuf| node.bytes(path).len() == 16 * 1024;
+    until("the next spare is filled", || {
+        node.paths("spare-0").iter().any(is_filled)
+    });
+    append_all(&storage, 6..80);
+    until("editlogs are merged", || !node.paths("contents").is_empty());
+    until("spares are made again", || node.paths("spare-0").len() == 2);
+    until("it sleeps after the rolls", all_sleep);
+
+    storage.begin_behind(
+        storage.last_log_id().unwrap(),
+        Vec::new(),
+        Answer::default().done(),
+    );
+    until("trimmed files go", || node.paths("editlog").len() == 1);
+    until("it sleeps after the trim", all_sleep);
+}
+
+#[test]
+fn a_log_whose_sync_hangs_holds_up_no_other_and_a_dropped_one_is_freed() {
+    let nodes: Vec<_> = (0..9).map(with_workers).collect();
+    let storages: Vec<_> = nodes.iter().map(|node| node.open().unwrap().0).collect();
+    let hang = |(node, storage): (&Node, &Storage)| {
+        let held = node.files.hold_syncs(1);
+        storage.append(vec![record(1, 0, "x")], Answer::default().done());
+        held.wait_for(1);
+        held
+    };
+    let hanging: Vec<_> = nodes.iter().zip(&storages).skip(1).map(hang).collect();
+    append_all(&storages[0], 0..50);
+
+    let cores: Vec<_> = storages.iter().map(|s| Arc::downgrade(s.core())).collect();
+    drop(storages);
+    drop(hanging);
+    until("all are freed", || {
+        cores.iter().all(|core| core.strong_count() == 0)
+    });
+    assert_eq!(nodes[0].open().unwrap().1.last.unwrap().index, 49);
+}
+
+#[test]
+fn a_record_leaves_the_cache_at_the_second_sweep_after_it_was_written() {
+    let mut node = Node::new(1);
+    node.options.execution = Execution::Manual;
+    let (storage, _) = node.open().unwrap();
+    let is_cached = |index| storage.read_cached(index, index + 1, 100).is_some();
+    let renew = |index| {
+        storage.append(
+            vec![record(1, index, payload(1, index, 26))],
+            Answer::default().done(),
+        )
+    };
+    renew(0);
+    storage.turn();
+    renew(1);
+    assert!(storage.core().sweep() && is_cached(0));
+    assert!(storage.core().sweep() && !is_cached(0));
+    assert!(storage.core().sweep() && is_cached(1), "it is in no file yet");
+    storage.turn();
+    assert!(storage.core().sweep());
+    assert!(!storage.core().sweep() && !is_cached(1));
+    assert_eq!(read_all(&storage).unwrap().len(), 2);
+}
+
+#[test]
+fn a_range_of_kept_keys_is_forgotten_with_both_ends() {
+    let node = Node::new(1);
+    let (storage, _) = node.open().unwrap();
+    (1..=5).for_each(|key| storage.keep(vec![key], Vec::new()));
+    storage.forget_between(vec![2], vec![4]);
+    assert_eq!(node.metadata.all(), [(vec![1], vec![]), (vec![5], vec![])]);
+}

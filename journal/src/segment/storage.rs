@@ -298,7 +298,7 @@ impl Storage {
     }
 
     /// Ends in order: everything submitted is durable and the log marked when `done` is called, the directory
-    /// is unlocked, and later operations fail.
+    /// is unlocked, and later operations fail. On a full disk the mark may be left out.
     pub fn close(&self, done: Done) {
         self.hurry();
         self.handle.core.submit(Op::Close(done));

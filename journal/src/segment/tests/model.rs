@@ -92,3 +92,19 @@ fn a_start_goes_on_without_a_spare_that_fails_twice() {
     assert!(!world.files().paths().iter().any(is_spare));
     assert_eq!(outcome, Ok(()));
 }
+
+#[test]
+fn a_log_closes_on_a_disk_that_has_no_room_for_its_last_mark() {
+    let acts = [
+        Act::Full { free: 4096 },
+        Act::Append {
+            sizes: vec![2281, 2641],
+            new_term: false,
+        },
+        Act::Close,
+        Act::Commit { upto: 8 },
+        Act::Close,
+    ];
+    let seed = 13_530_413_926_252_167_086;
+    assert_eq!(World::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
+}

@@ -65,15 +65,7 @@ impl World {
                 self.node.files.set_capacity(Some(used + free));
                 self.node.files.set_crowded(true);
             }
-            Act::Close => {
-                let done = self.pend(true);
-                self.storage().close(done);
-                while self.storage().turn() > 0 {}
-                self.collect()?;
-                if self.undisturbed() {
-                    self.crash()?;
-                }
-            }
+            Act::Close => self.close()?,
             Act::Rot { record, byte } => self.rot(*record, *byte)?,
             Act::Merge => self.merge()?,
             Act::Trim { upto, at_a_file } => self.trim(*upto, *at_a_file),
@@ -83,6 +75,22 @@ impl World {
                 drop(self.storage().provide());
                 self.new_faults();
             }
+        }
+        Ok(())
+    }
+
+    fn close(&mut self) -> Check {
+        let done = self.pend(true);
+        self.storage().close(done);
+        while self.storage().turn() > 0 {}
+        // Without room a log closes without its last mark, so the next start may find an older committed end (H8).
+        let faults = self.node.files.failures().split_off(self.faults_seen);
+        if self.full || faults.iter().any(|(_, fault)| *fault != Fault::Io) {
+            self.pending.last_mut().unwrap().committed_end = 0;
+        }
+        self.collect()?;
+        if self.undisturbed() {
+            self.crash()?;
         }
         Ok(())
     }

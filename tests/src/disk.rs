@@ -10,7 +10,15 @@ use std::path::{Path, PathBuf};
 /// # Panics
 /// When it lies nowhere.
 pub fn place_of(cluster: &DevCluster, node: &str, text: &[u8]) -> (PathBuf, u64) {
-    let mut dirs = vec![cluster.dir.join(node).join("data")];
+    place_in(&cluster.dir.join(node).join("data"), text)
+}
+
+/// As [`place_of`], in the files under `data`.
+///
+/// # Panics
+/// When no file holds `text`.
+pub fn place_in(data: &Path, text: &[u8]) -> (PathBuf, u64) {
+    let mut dirs = vec![data.to_owned()];
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).expect("a directory") {
             let path = entry.expect("an entry").path();
@@ -18,13 +26,14 @@ pub fn place_of(cluster: &DevCluster, node: &str, text: &[u8]) -> (PathBuf, u64)
                 dirs.push(path);
                 continue;
             }
-            let bytes = std::fs::read(&path).expect("a file");
+            // A running node may have renamed the file since it was listed.
+            let bytes = std::fs::read(&path).unwrap_or_default();
             if let Some(at) = bytes.windows(text.len()).position(|w| w == text) {
                 return (path, at as u64);
             }
         }
     }
-    panic!("{:?} is not on the disk of {node}", String::from_utf8_lossy(text));
+    panic!("{:?} is not in {}", String::from_utf8_lossy(text), data.display());
 }
 
 /// Changes one bit on the disk, or changes it back.

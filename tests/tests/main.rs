@@ -45,6 +45,7 @@ mod hazards_versions;
 mod hosts;
 mod hunt;
 mod journal_nodes_die;
+mod journals;
 mod large_writes;
 mod limits;
 mod manual;

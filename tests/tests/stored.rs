@@ -5,7 +5,9 @@
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
-use redoubt_tests::{Program, eventually, free_address, redoubt, summary};
+use redoubt_tests::{
+    NodeSet, Program, contains, eventually, free_address, redoubt, served, summary, take_over_and_write,
+};
 use redoubt_types::HolderId;
 use std::path::Path;
 use std::time::Duration;
@@ -14,6 +16,17 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Every format that was ever released.
 const FORMATS: [&str; 1] = ["format-1"];
+
+fn unpack(format: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let packed = format!("{}/tests/stored/{format}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let unpacked = std::process::Command::new("tar")
+        .args(["-xzf", &packed, "--strip-components=1", "-C"])
+        .arg(dir.path())
+        .status();
+    assert!(unpacked.unwrap().success());
+    dir
+}
 
 /// Compares what `redoubt export` says with the dataset of the time.
 async fn assert_exports(source: &[&str], stored: &Path) {
@@ -30,14 +43,8 @@ async fn assert_exports(source: &[&str], stored: &Path) {
 #[tokio::test]
 async fn what_every_released_version_stored_opens_whole() {
     for format in FORMATS {
-        let dir = tempfile::tempdir().unwrap();
-        let packed = format!("{}/tests/stored/{format}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-        let unpacked = std::process::Command::new("tar")
-            .args(["-xzf", &packed, "-C"])
-            .arg(dir.path())
-            .status();
-        assert!(unpacked.unwrap().success());
-        let stored = dir.path().join(format);
+        let dir = unpack(format);
+        let stored = dir.path().to_owned();
 
         // Elsewhere than they were, so they have to find each other.
         let addresses = [free_address(), free_address(), free_address()];
@@ -82,4 +89,38 @@ async fn what_every_released_version_stored_opens_whole() {
         assert_exports(&["--archive", &archive], &stored).await;
         drop(nodes);
     }
+}
+
+/// Starts three nodes on a stored format.
+fn open(format: &str) -> NodeSet {
+    NodeSet::open(
+        unpack(format),
+        "--editlog-bytes 64KiB --named-editlog-bytes 64KiB",
+    )
+}
+
+#[tokio::test]
+async fn a_directory_of_format_1_gets_named_journals_and_keeps_its_data() {
+    let mut nodes = open("format-1");
+    nodes.create(&["shop"]).await;
+    take_over_and_write(&nodes.client("shop"), b"key", b"only in shop").await;
+    nodes.kill_all().await;
+    (0..3).for_each(|node| nodes.start_node(node));
+
+    for node in 0..3 {
+        assert!(contains(
+            &served(&nodes.client_at(node, "shop")).await,
+            b"only in shop"
+        ));
+        let client = nodes.client("default");
+        eventually("a confirmed copy of `default`", SOON, || async {
+            match client.describe_node(nodes.address(node), true).await {
+                Ok(found) if found.confirmed => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
+    nodes.run(&["verify"]).await;
+    assert_exports(&["--endpoints", &nodes.endpoints()], nodes.dir()).await;
 }

@@ -4,6 +4,7 @@
 //! are on both sides, which tests the procedure alone.
 
 mod cluster;
+mod journals;
 
 use cluster::{Cluster, SOON, Version};
 use redoubt_tests::{Outcome, Server, Tokens, binary, connect, wait_equal, write_all_types};
@@ -86,13 +87,19 @@ async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outco
     }
 }
 
-#[tokio::test]
-async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
+/// The earlier programs and today's.
+fn versions() -> (Version, Version) {
     let today = Version::new("today's", binary("redoubt").parent().unwrap());
     let earlier = match std::env::var_os("UPGRADE_FROM_BIN_DIR") {
         Some(dir) => Version::new("earlier", dir.as_ref()),
         None => today.clone(),
     };
+    (earlier, today)
+}
+
+#[tokio::test]
+async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
+    let (earlier, today) = versions();
     let mut cluster = Cluster::start(&earlier).await;
     write_all_types(&mut connect(cluster.proxy_port(0)).await).await;
 

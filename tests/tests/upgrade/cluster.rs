@@ -2,7 +2,10 @@
 //!
 //! Both versions get the same command lines, so these use only flags that the earlier one knows.
 
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
 use redoubt_tests::{Program, Server, eventually, free_address, free_port};
+use redoubt_types::JournalName;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +24,14 @@ impl Version {
         let dir = std::path::absolute(dir).unwrap();
         Version { name, dir }
     }
+
+    pub(super) async fn has_named_journals(&self) -> bool {
+        let help = tokio::process::Command::new(self.dir.join("redoubt-journal"))
+            .arg("--help")
+            .output()
+            .await;
+        redoubt_tests::contains(&help.unwrap().stdout, b"--named-editlog-bytes")
+    }
 }
 
 /// The numbers of the node that leads and of the cell that serves.
@@ -36,6 +47,8 @@ struct Cell {
 }
 
 pub(super) struct Cluster {
+    /// The journal of the cells and commands that start from now on.
+    pub(super) journal: &'static str,
     nodes: [Option<Program>; 3],
     cells: [Option<Cell>; 2],
     endpoints: [String; 3],
@@ -47,6 +60,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) async fn start(version: &Version) -> Cluster {
         let mut cluster = Cluster {
+            journal: JournalName::DEFAULT,
             nodes: Default::default(),
             cells: Default::default(),
             endpoints: std::array::from_fn(|_| free_address()),
@@ -83,6 +97,26 @@ impl Cluster {
 
     pub(super) async fn stop_node(&mut self, node: usize) {
         stop(self.nodes[node].take().unwrap()).await;
+    }
+
+    pub(super) async fn wipe_and_replace(&mut self, node: usize, version: &Version, cli: &Version) {
+        let name = format!("journal-{node}");
+        self.stop_node(node).await;
+        std::fs::remove_dir_all(self.dir.path().join(&name)).unwrap();
+        self.start_node(node, version);
+        let (client, address) = (self.client(JournalName::DEFAULT), &self.endpoints[node]);
+        eventually("the empty node", SOON, || client.identify(address)).await;
+        self.run(cli, &["member", "replace", &name, address, "--timeout", "2m"])
+            .await;
+    }
+
+    pub(super) fn client(&self, journal: &str) -> Client {
+        let config = ClientConfig {
+            endpoints: self.endpoints.to_vec(),
+            journal: JournalName::parse(journal).unwrap(),
+            cluster: None,
+        };
+        Client::new(Env::real(), config)
     }
 
     async fn start_cell(&mut self, cell: usize, version: &Version) {
@@ -132,7 +166,8 @@ impl Cluster {
         let mut args = vec!["--name", &name, dir_flag, dir.to_str().unwrap()];
         args.extend(flags.split(' '));
         let program = version.dir.join(format!("redoubt-{kind}"));
-        Program::start(program.to_str().unwrap(), &args, &dir.with_extension("log"))
+        let env = [("REDOUBT_JOURNAL", self.journal.to_owned())];
+        Program::start_in(&env, program.to_str().unwrap(), &args, &dir.with_extension("log"))
     }
 
     pub(super) async fn compact(&self, cli: &Version) {
@@ -166,6 +201,7 @@ impl Cluster {
     async fn try_run(&self, cli: &Version, args: &[&str]) -> Result<String, String> {
         let mut command = tokio::process::Command::new(cli.dir.join("redoubt"));
         command
+            .env("REDOUBT_JOURNAL", self.journal)
             .args(args)
             .args(["--endpoints", &self.endpoints.join(",")]);
         let output = command.kill_on_drop(true).output().await.unwrap();

@@ -1,0 +1,318 @@
+//! Three journal nodes that carry many journals. No supervisor restarts them: the test does.
+
+use crate::{Program, eventually, free_address, free_base, redoubt};
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
+use redoubt_proto::v1::{self, catalog_client::CatalogClient};
+use redoubt_types::{JournalName, Quota};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tempfile::TempDir;
+
+const SOON: Duration = Duration::from_secs(60);
+
+/// The nodes 0, 1 and 2, named `journal-1` to `journal-3`. They end with this handle.
+pub struct NodeSet {
+    programs: [Option<Program>; 3],
+    addresses: [String; 3],
+    port_base: u16,
+    flags: String,
+    // Dropped last: the programs of a failed test print their logs from it.
+    dir: TempDir,
+}
+
+impl NodeSet {
+    /// Starts and bootstraps three empty nodes. `flags` are separated by spaces.
+    pub async fn start(flags: &str) -> NodeSet {
+        let nodes = NodeSet::open(tempfile::tempdir().expect("a temporary directory"), flags);
+        nodes.run(&["bootstrap"]).await;
+        nodes
+    }
+
+    /// Starts three nodes at new addresses, on the data directories in `dir`.
+    pub fn open(dir: TempDir, flags: &str) -> NodeSet {
+        let port_base = free_base();
+        let mut nodes = NodeSet {
+            programs: Default::default(),
+            addresses: [101, 102, 103].map(|offset| format!("127.0.0.1:{}", port_base + offset)),
+            port_base,
+            flags: flags.to_owned(),
+            dir,
+        };
+        (0..3).for_each(|node| nodes.start_node(node));
+        nodes
+    }
+
+    /// A node's name.
+    pub fn name(node: usize) -> String {
+        format!("journal-{}", node + 1)
+    }
+
+    /// Where a node listens.
+    pub fn address(&self, node: usize) -> &str {
+        &self.addresses[node]
+    }
+
+    /// Where a node serves its metrics.
+    pub fn metrics_address(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", usize::from(self.port_base) + 111 + node)
+    }
+
+    /// The value for `--endpoints`.
+    pub fn endpoints(&self) -> String {
+        self.addresses.join(",")
+    }
+
+    /// The directory that holds the nodes' data directories and logs.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// A node's data directory.
+    pub fn data_dir(&self, node: usize) -> PathBuf {
+        self.dir().join(NodeSet::name(node))
+    }
+
+    /// The directory of a running node's copy of a journal.
+    pub async fn copy_dir(&self, node: usize, journal: &str) -> PathBuf {
+        match eventually("a listed journal", SOON, || self.listed(node, journal))
+            .await
+            .number
+        {
+            0 => self.data_dir(node),
+            number => self.data_dir(node).join(format!("journals/{journal}.{number}")),
+        }
+    }
+
+    /// A running node's process.
+    pub fn program(&self, node: usize) -> &Program {
+        self.programs[node].as_ref().expect("the node runs")
+    }
+
+    /// The process ids of the running nodes.
+    pub fn pids(&self) -> Vec<u32> {
+        self.programs.iter().flatten().map(Program::pid).collect()
+    }
+
+    /// Starts a node that is down.
+    pub fn start_node(&mut self, node: usize) {
+        assert!(self.programs[node].is_none(), "node {node} runs");
+        let (name, data) = (NodeSet::name(node), self.data_dir(node));
+        let (metrics, peers) = (self.metrics_address(node), self.endpoints());
+        let mut args = vec!["--name", &name, "--dir", data.to_str().expect("a path")];
+        args.extend([
+            "--listen",
+            self.address(node),
+            "--metrics",
+            &metrics,
+            "--peers",
+            &peers,
+        ]);
+        args.extend(self.flags.split_whitespace());
+        let bugs = [(
+            "REDOUBT_PLANTED_BUGS",
+            format!("slow_disk={}", self.dir().join("slow").display()),
+        )];
+        self.programs[node] = Some(Program::start_in(
+            &bugs,
+            "redoubt-journal",
+            &args,
+            &data.with_extension("log"),
+        ));
+    }
+
+    /// Kills a node.
+    pub async fn kill(&mut self, node: usize) {
+        self.take(node).kill().await;
+    }
+
+    /// Kills all nodes at the same moment.
+    pub async fn kill_all(&mut self) {
+        futures_util::future::join_all([0, 1, 2].map(|node| self.take(node).kill())).await;
+    }
+
+    /// Stops a node with SIGTERM. It must end in order.
+    pub async fn stop(&mut self, node: usize) {
+        let program = self.take(node);
+        program.signal(rustix::process::Signal::TERM);
+        let status = program.ends(SOON).await;
+        assert!(status.success(), "node {node} ended with {status}");
+    }
+
+    fn take(&mut self, node: usize) -> Program {
+        let mut program = self.programs[node].take().expect("the node runs");
+        assert!(!program.has_ended(), "node {node} ended by itself");
+        program
+    }
+
+    /// Gives a node another address for its next start.
+    pub fn move_node(&mut self, node: usize) {
+        self.addresses[node] = free_address();
+    }
+
+    /// Makes the disk of this node slow, and the others fast. This needs programs with planted bugs.
+    pub fn set_slow_disk(&self, node: Option<usize>) {
+        let switch = self.dir().join("slow");
+        match node {
+            Some(node) => std::fs::write(switch, self.program(node).pid().to_string()),
+            None => std::fs::remove_file(switch),
+        }
+        .expect("a switch file");
+    }
+
+    /// Runs a command of `redoubt` that must succeed.
+    pub async fn run(&self, args: &[&str]) {
+        let (code, out, err) = redoubt(&[args, &["--endpoints", &self.endpoints()]].concat()).await;
+        assert_eq!(code, 0, "redoubt {args:?}: {out}{err}");
+    }
+
+    /// A new client of a journal.
+    pub fn client(&self, journal: &str) -> Client {
+        client(&self.addresses, journal)
+    }
+
+    /// A new client whose tails read only this node's copy.
+    pub fn client_at(&self, node: usize, journal: &str) -> Client {
+        client(&self.addresses[node..=node], journal)
+    }
+
+    /// Creates journals without a quota, and waits until they serve.
+    pub async fn create(&self, journals: &[impl AsRef<str>]) {
+        let catalog = self.client(JournalName::DEFAULT);
+        for journal in journals {
+            let created = catalog
+                .create_journal(&parse(journal.as_ref()), Quota::default(), SOON)
+                .await;
+            created.expect("the journal is created");
+        }
+        for journal in journals {
+            let client = self.client(journal.as_ref());
+            eventually("a journal that serves", SOON, || client.describe(SOON)).await;
+        }
+    }
+
+    /// Replaces a journal's quota.
+    pub async fn set_quota(&self, journal: &str, disk_bytes: Option<u64>, bytes_per_second: Option<u64>) {
+        let quota = Quota {
+            disk_bytes,
+            bytes_per_second,
+        };
+        let set = self
+            .client(JournalName::DEFAULT)
+            .set_quota(&parse(journal), quota, SOON)
+            .await;
+        set.expect("the quota is set");
+    }
+
+    /// The journals as one node lists them.
+    ///
+    /// # Errors
+    /// When the node does not answer, or refuses.
+    pub async fn list(&self, node: usize) -> Result<Vec<v1::ListedJournal>, String> {
+        let catalog = CatalogClient::connect(format!("http://{}", self.address(node))).await;
+        let mut catalog = catalog.map_err(|e| format!("node {node}: {e}"))?;
+        let answer =
+            tokio::time::timeout(SOON, catalog.list_journals(v1::ListJournalsRequest::default())).await;
+        let answer = answer.map_err(|_| format!("node {node} is silent"))?;
+        let answer = answer.map_err(|e| format!("node {node}: {e}"))?.into_inner();
+        answer
+            .refused
+            .map_or(Ok(answer.journals), |refusal| Err(refusal.message))
+    }
+
+    /// One journal of [`NodeSet::list`].
+    ///
+    /// # Errors
+    /// When the node does not list it.
+    pub async fn listed(&self, node: usize, journal: &str) -> Result<v1::ListedJournal, String> {
+        let found = self
+            .list(node)
+            .await?
+            .into_iter()
+            .find(|listed| listed.name == journal);
+        found.ok_or_else(|| format!("node {node} does not list {journal}"))
+    }
+
+    /// The leading node and the term of each named journal. This asks no quorum, so it wakes no idle journal.
+    ///
+    /// # Errors
+    /// Unless the running nodes agree on a running leader for each one.
+    pub async fn leaders(&self) -> Result<BTreeMap<String, (usize, u64)>, String> {
+        let running = || (0..3).filter(|node| self.programs[*node].is_some());
+        let mut views = Vec::new();
+        for node in running() {
+            let mut view = BTreeMap::new();
+            for listed in self.list(node).await?.iter().filter(|listed| listed.number > 0) {
+                let led = listed.copy.as_ref().and_then(|copy| {
+                    let name = &copy.leader.as_ref()?.name;
+                    Some((running().find(|node| NodeSet::name(*node) == *name)?, copy.term))
+                });
+                let led = led.ok_or_else(|| format!("node {node} knows no running leader: {listed:?}"))?;
+                view.insert(listed.name.clone(), led);
+            }
+            views.push(view);
+        }
+        views.dedup();
+        match views.len() {
+            1 => Ok(views.remove(0)),
+            _ => Err(format!("the nodes disagree: {views:?}")),
+        }
+    }
+
+    /// Waits until the named journals are led by the three nodes in turn, and returns their [`NodeSet::leaders`].
+    pub async fn spread(&self) -> BTreeMap<String, (usize, u64)> {
+        eventually("evenly spread leaders", SOON, || async {
+            let leaders = self.leaders().await?;
+            for listed in self.list(0).await?.iter().filter(|listed| listed.number > 0) {
+                if leaders
+                    .get(&listed.name)
+                    .is_none_or(|(node, _)| *node as u64 != listed.number % 3)
+                {
+                    return Err(format!("{} is misplaced: {leaders:?}", listed.name));
+                }
+            }
+            Ok(leaders)
+        })
+        .await
+    }
+
+    /// Checks that the voters of every journal are exactly the three nodes' present copies.
+    ///
+    /// # Errors
+    /// The first copy that knows other voters.
+    pub async fn all_copies_vote(&self) -> Result<(), String> {
+        let mut journals = BTreeMap::<String, Vec<v1::JournalCopy>>::new();
+        for node in 0..3 {
+            for listed in self.list(node).await? {
+                journals.entry(listed.name).or_default().extend(listed.copy);
+            }
+        }
+        for (name, copies) in journals {
+            let mut ids: Vec<u64> = copies.iter().map(|copy| copy.node_id).collect();
+            ids.sort_unstable();
+            let agrees = |copy: &v1::JournalCopy| {
+                copy.membership
+                    .as_ref()
+                    .is_some_and(|m| m.configs.len() == 1 && m.configs[0].voters == ids)
+            };
+            if copies.len() < 3 || !copies.iter().all(agrees) {
+                return Err(format!("{name}: {copies:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse(journal: &str) -> JournalName {
+    JournalName::parse(journal).expect("a journal's name")
+}
+
+fn client(endpoints: &[String], journal: &str) -> Client {
+    let config = ClientConfig {
+        endpoints: endpoints.to_vec(),
+        journal: parse(journal),
+        cluster: None,
+    };
+    Client::new(Env::real(), config)
+}

@@ -1,0 +1,42 @@
+//! What processes hold of the machine, read from /proc.
+
+/// The sum over some processes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Proportional set size: a page that several processes share counts once in the sum.
+    pub memory_bytes: u64,
+    /// Threads.
+    pub threads: usize,
+    /// File descriptors, including sockets.
+    pub open_files: usize,
+}
+
+impl Usage {
+    /// Reads the usage of these processes.
+    ///
+    /// # Panics
+    /// When one of them has ended.
+    pub fn of(pids: &[u32]) -> Usage {
+        let mut sum = Usage::default();
+        for pid in pids {
+            let count = |what| {
+                std::fs::read_dir(format!("/proc/{pid}/{what}"))
+                    .expect("the process runs")
+                    .count()
+            };
+            let maps =
+                std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("the process runs");
+            let kib = maps.lines().find_map(|line| {
+                line.strip_prefix("Pss:")?
+                    .strip_suffix("kB")?
+                    .trim()
+                    .parse::<u64>()
+                    .ok()
+            });
+            sum.memory_bytes += kib.expect("a line for Pss") << 10;
+            sum.threads += count("task");
+            sum.open_files += count("fd");
+        }
+        sum
+    }
+}

@@ -1,0 +1,129 @@
+//! Journals and their copies come and go, and a new one is never mistaken for its predecessor.
+
+use super::ledger::payload;
+use super::load::{append, new_writer};
+use super::{SMALL, SOON};
+use redoubt_client::AppendError;
+use redoubt_tests::{NodeSet, eventually, served};
+use redoubt_types::JournalName;
+use std::time::Duration;
+
+async fn assert_every_node_holds(nodes: &NodeSet, journal: &str, sequences: &[u64]) {
+    let expected: Vec<u8> = sequences.iter().flat_map(|n| payload(journal, *n, 0)).collect();
+    for node in 0..3 {
+        assert_eq!(
+            served(&nodes.client_at(node, journal)).await,
+            expected,
+            "{journal} on node {node}"
+        );
+    }
+}
+
+async fn incarnation(nodes: &NodeSet, node: usize, journal: &str) -> u64 {
+    eventually("an open copy", SOON, || async {
+        let listed = nodes.listed(node, journal).await?;
+        listed.copy.map(|copy| copy.node_id).ok_or(listed.trouble)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn journals_are_created_and_deleted_while_a_node_is_down() {
+    let mut nodes = NodeSet::start(SMALL).await;
+    nodes.create(&["gone", "again"]).await;
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    // The old writer has the epoch and the offset that the new journal will have.
+    let mut old_writer = new_writer(&nodes.client("again")).await;
+    append(&mut old_writer, "again", 0).await.unwrap();
+    let mut old_dirs = Vec::new();
+    for node in 0..3 {
+        old_dirs.extend([
+            nodes.copy_dir(node, "gone").await,
+            nodes.copy_dir(node, "again").await,
+        ]);
+    }
+    assert!(old_dirs.iter().all(|dir| dir.exists()), "{old_dirs:?}");
+
+    nodes.kill(2).await;
+    for journal in ["gone", "again"] {
+        let (name, number) = (
+            JournalName::parse(journal).unwrap(),
+            nodes.listed(0, journal).await.unwrap().number,
+        );
+        nodes
+            .client("default")
+            .delete_journal(&name, number, SOON)
+            .await
+            .unwrap();
+    }
+    nodes.create(&["again", "fresh"]).await;
+    for journal in ["again", "fresh"] {
+        append(&mut new_writer(&nodes.client(journal)).await, journal, 7)
+            .await
+            .unwrap();
+    }
+
+    // This node returns with the deleted journal, which it may have led.
+    nodes.start_node(2);
+    let late = append(&mut old_writer, "again", 1).await;
+    assert!(matches!(late, Err(AppendError::Refused { .. })), "{late:?}");
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    let listed: Vec<String> = nodes
+        .list(2)
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|listed| listed.name)
+        .collect();
+    assert_eq!(listed, ["default", "again", "fresh"]);
+    for journal in ["again", "fresh"] {
+        assert_every_node_holds(&nodes, journal, &[7]).await;
+    }
+    eventually("the removal of deleted data", SOON, || async {
+        old_dirs
+            .iter()
+            .find(|dir| dir.exists())
+            .map_or(Ok(()), |dir| Err(dir.display()))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_removed_copy_is_rebuilt_and_never_votes_as_its_predecessor() {
+    let mut nodes = NodeSet::start(SMALL).await;
+    nodes.create(&["shop"]).await;
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    let (dir, old) = (
+        nodes.copy_dir(1, "shop").await,
+        incarnation(&nodes, 1, "shop").await,
+    );
+
+    // Only nodes 0 and 1 get this write, and node 1 then loses it.
+    nodes.kill(2).await;
+    append(&mut new_writer(&nodes.client("shop")).await, "shop", 0)
+        .await
+        .unwrap();
+    nodes.kill(0).await;
+    nodes.kill(1).await;
+    std::fs::remove_dir_all(dir).unwrap();
+
+    // If the empty copy voted, node 2 would lead without the write.
+    nodes.start_node(1);
+    nodes.start_node(2);
+    nodes.client("default").describe(SOON).await.unwrap();
+    assert_ne!(incarnation(&nodes, 1, "shop").await, old);
+    let described = nodes.client("shop").describe(Duration::from_secs(5)).await;
+    assert!(
+        !described.as_ref().is_ok_and(|found| found.confirmed),
+        "{described:?}"
+    );
+
+    nodes.start_node(0);
+    eventually("the new copy's vote", SOON, || nodes.all_copies_vote()).await;
+    nodes.kill(0).await;
+    append(&mut new_writer(&nodes.client("shop")).await, "shop", 1)
+        .await
+        .unwrap();
+    nodes.start_node(0);
+    assert_every_node_holds(&nodes, "shop", &[0, 1]).await;
+}

@@ -1,0 +1,285 @@
+//! Nodes are killed, paused and replaced while every journal is written to. `make journals` runs this at full size.
+
+use super::load::{Load, Pace};
+use super::{SOON, names};
+use futures_util::future::join_all;
+use redoubt_tests::{Cell, Dice, NodeSet, Program, Server, Tokens, eventually, redoubt, wait_equal};
+use rustix::process::Signal;
+use std::time::{Duration, Instant};
+
+/// Editlogs are small and none is retained, so compaction trims, and a new node needs a snapshot and a base.
+const FLAGS: &str = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --retain-seconds 0 --retain-bytes 0";
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Pause,
+    KillAll,
+    ReplaceInPlace,
+    ReplaceElsewhere,
+}
+
+const FAULTS: [Fault; 5] = [
+    Fault::Kill,
+    Fault::Pause,
+    Fault::KillAll,
+    Fault::ReplaceInPlace,
+    Fault::ReplaceElsewhere,
+];
+
+/// A journal that Redis clients write to through a real cell.
+struct CellLoad {
+    journal: String,
+    tokens: Tokens,
+    replica: Server,
+    cell: Cell,
+}
+
+impl CellLoad {
+    async fn start(nodes: &NodeSet, journal: &str) -> CellLoad {
+        let cell = Cell::start(nodes, journal).await;
+        let replica = cell.replica().await;
+        cell.serves().await;
+        CellLoad {
+            journal: journal.to_owned(),
+            tokens: Tokens::start(cell.port, 1, journal),
+            replica,
+            cell,
+        }
+    }
+
+    /// Fills a few editlogs, compacts, and waits until no node has the journal's first byte.
+    async fn compact(&self, nodes: &NodeSet) {
+        let mut fill = redis::cmd("SET");
+        fill.arg(format!("filler:{}", self.journal))
+            .arg(vec![b'x'; 200_000]);
+        eventually("a large write", SOON, || async {
+            fill.exec_async(&mut redoubt_tests::try_connect(self.cell.port).await?)
+                .await
+        })
+        .await;
+        let client = nodes.client(&self.journal);
+        let tail = client.describe(SOON).await.unwrap().position.tail.get();
+        eventually("a level replica", SOON, || async {
+            let mut replica = self.replica.connect().await;
+            let offset = redoubt_tests::info_field(&mut replica, "replication", "master_repl_offset").await;
+            (offset.parse::<u64>().unwrap() >= tail)
+                .then_some(())
+                .ok_or(offset)
+        })
+        .await;
+        nodes
+            .run(&["compact", "--journal", &self.journal, "--timeout", "2m"])
+            .await;
+        for node in 0..3 {
+            eventually("a trimmed log", SOON, || async {
+                match client.describe_node(nodes.address(node), false).await {
+                    Ok(found) if found.beginning.get() > 0 => Ok(()),
+                    other => Err(format!("{}: {other:?}", self.journal)),
+                }
+            })
+            .await;
+        }
+    }
+
+    /// Rebuilds a server from each node's copy. Returns the number of acknowledged writes.
+    async fn assert_kept(self, nodes: &NodeSet) -> usize {
+        let (journal, outcome) = (&self.journal, self.tokens.stop().await);
+        for node in 0..3 {
+            let server = Server::start(&[]).await;
+            let (from, into) = (nodes.address(node), server.address());
+            let (code, out, err) = redoubt(&[
+                "rebuild",
+                "--journal",
+                journal,
+                "--endpoints",
+                from,
+                "--into",
+                &into,
+            ])
+            .await;
+            assert_eq!(code, 0, "{journal} on node {node}: {out}{err}");
+            let mut rebuilt = server.connect().await;
+            outcome.assert_kept_by(&mut rebuilt).await;
+            let keys: Vec<String> = redis::cmd("KEYS")
+                .arg("*")
+                .query_async(&mut rebuilt)
+                .await
+                .unwrap();
+            let is_own = |key: &String| key.split(':').nth(1) == Some(journal);
+            assert!(keys.iter().all(is_own), "{journal} holds foreign keys: {keys:?}");
+            wait_equal(&mut rebuilt, &mut self.replica.connect().await).await;
+        }
+        nodes.run(&["verify", "--journal", journal]).await;
+        outcome.acked_count()
+    }
+}
+
+struct Trial {
+    loads: Vec<Load>,
+    cells: Vec<CellLoad>,
+    nodes: NodeSet,
+    dice: Dice,
+    /// Only this node changes its address, because the clients keep the endpoints that they started with.
+    mover: usize,
+}
+
+impl Trial {
+    async fn start(journals: u64, seed: u64) -> Trial {
+        let nodes = NodeSet::start(FLAGS).await;
+        let mut all = names(1..journals);
+        nodes.create(&all).await;
+        // `default` gets a cell, so that a new node learns the catalog from a snapshot.
+        all.insert(0, "default".to_owned());
+        let (with_cells, plain) = all.split_at(2 + all.len() / 100);
+        let cells = join_all(with_cells.iter().map(|journal| CellLoad::start(&nodes, journal))).await;
+        // Half of the writers repeat an unanswered write. The others abandon it, so a tail that saw it too early is found out.
+        let patiences = [Duration::MAX, Duration::from_secs(1)].into_iter().cycle();
+        let pause = Duration::from_millis(50 + 4 * journals);
+        let start = |(journal, patience): (&String, _)| {
+            Load::start(
+                &nodes,
+                journal,
+                Pace {
+                    pause,
+                    patience,
+                    ..Pace::STEADY
+                },
+            )
+        };
+        let loads = plain.iter().zip(patiences).map(start).collect();
+        let mut dice = Dice::new(seed, 0);
+        Trial {
+            loads,
+            cells,
+            nodes,
+            mover: dice.roll(3) as usize,
+            dice,
+        }
+    }
+
+    async fn progress(&self) {
+        join_all(self.loads.iter().map(Load::progress)).await;
+        join_all(self.cells.iter().map(|cell| cell.tokens.progress(5, SOON))).await;
+    }
+
+    async fn inject(&mut self, fault: Fault) {
+        let node = self.dice.roll(3) as usize;
+        match fault {
+            Fault::Kill => {
+                self.nodes.kill(node).await;
+                self.progress().await;
+                self.nodes.start_node(node);
+            }
+            Fault::Pause => {
+                self.nodes.program(node).signal(Signal::STOP);
+                self.dice.pause(300, 3000).await;
+                self.nodes.program(node).signal(Signal::CONT);
+            }
+            Fault::KillAll => {
+                self.nodes.kill_all().await;
+                for later in 0..3 {
+                    self.dice.pause(0, 500).await;
+                    self.nodes.start_node((node + later) % 3);
+                }
+            }
+            Fault::ReplaceInPlace => self.replace(node, false).await,
+            Fault::ReplaceElsewhere => self.replace(self.mover, true).await,
+        }
+    }
+
+    /// Wipes a node and replaces it. The first command is killed on its way, and so is one of the nodes.
+    async fn replace(&mut self, node: usize, moves: bool) {
+        join_all(self.cells.iter().map(|cell| cell.compact(&self.nodes))).await;
+        self.nodes.kill(node).await;
+        std::fs::remove_dir_all(self.nodes.data_dir(node)).unwrap();
+        if moves {
+            self.nodes.move_node(node);
+        }
+        self.restart(node).await;
+
+        let (name, address) = (NodeSet::name(node), self.nodes.address(node).to_owned());
+        let replace = ["member", "replace", &name, &address, "--timeout", "4m"];
+        let (endpoints, log) = (self.nodes.endpoints(), self.nodes.dir().join("replace.log"));
+        let first = Program::start(
+            "redoubt",
+            &[&replace[..], &["--endpoints", &endpoints]].concat(),
+            &log,
+        );
+        let done = self.dice.roll((self.loads.len() + self.cells.len()) as u64) as usize;
+        eventually(&format!("{done} journals on the new node"), SOON, || async {
+            let listed = self.nodes.list(node).await.unwrap_or_default();
+            let joined = listed
+                .iter()
+                .filter_map(|l| l.copy.as_ref()?.leader.as_ref())
+                .count();
+            (joined >= done)
+                .then_some(())
+                .ok_or_else(|| format!("{listed:?}"))
+        })
+        .await;
+        self.dice.pause(0, 200).await;
+        let victim = self.dice.roll(3) as usize;
+        println!(
+            "  node {node} has joined {done} journals or more; node {victim} and the command are killed"
+        );
+        self.nodes.kill(victim).await;
+        first.kill().await;
+        self.restart(victim).await;
+
+        self.nodes.run(&replace).await;
+        eventually("the new voters", SOON, || self.nodes.all_copies_vote()).await;
+    }
+
+    /// Starts a node, and waits until it answers and all journals serve.
+    async fn restart(&mut self, node: usize) {
+        self.nodes.start_node(node);
+        let client = self.nodes.client("default");
+        eventually("a node that answers", SOON, || {
+            client.identify(self.nodes.address(node))
+        })
+        .await;
+        self.progress().await;
+    }
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| {
+        value.parse().unwrap_or_else(|e| panic!("{name}: {e}"))
+    })
+}
+
+#[tokio::test]
+async fn every_journal_keeps_its_own_writes_while_nodes_are_killed_and_replaced() {
+    let (journals, rounds) = (
+        setting("JOURNALS", 8),
+        setting("JOURNALS_ROUNDS", FAULTS.len() as u64),
+    );
+    let seed = setting("JOURNALS_SEED", redoubt_env::Env::real().random_nonzero());
+    assert!(journals >= 2, "JOURNALS must be at least 2");
+    println!("JOURNALS={journals} JOURNALS_ROUNDS={rounds} JOURNALS_SEED={seed}");
+    let began = Instant::now();
+    let mut trial = Trial::start(journals, seed).await;
+    trial.progress().await;
+
+    // Faults are drawn without replacement, so five rounds have one of each kind.
+    let mut deck = Vec::new();
+    for round in 1..=rounds {
+        if deck.is_empty() {
+            deck.extend(FAULTS);
+        }
+        let fault = deck.swap_remove(trial.dice.roll(deck.len() as u64) as usize);
+        println!("round {round} at {:.0?}: {fault:?}", began.elapsed());
+        trial.inject(fault).await;
+        trial.progress().await;
+    }
+
+    let nodes = &trial.nodes;
+    let plain = join_all(trial.loads.into_iter().map(|load| load.assert_kept(nodes))).await;
+    let cells = join_all(trial.cells.into_iter().map(|cell| cell.assert_kept(nodes))).await;
+    let counts = [plain, cells].concat();
+    let (sum, least) = (counts.iter().sum::<usize>(), counts.iter().min().unwrap());
+    println!(
+        "{journals} journals, {rounds} rounds, {sum} acknowledged writes (at least {least} in each): none lost, none foreign"
+    );
+}

@@ -1,0 +1,127 @@
+//! Where named journals are led, and what they do and cost while idle.
+
+use super::load::{Load, Pace, append, new_writer};
+use super::{SMALL, SOON, names};
+use futures_util::future::join_all;
+use redoubt_tests::{NodeSet, Scrape, Usage, eventually};
+use std::time::Duration;
+
+/// Many election timeouts: a journal that mistook rest for a dead leader would have held an election.
+const REST: Duration = Duration::from_secs(6);
+
+#[tokio::test]
+async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies() {
+    let mut nodes = NodeSet::start(SMALL).await;
+    let journals = names(0..6);
+    nodes.create(&journals).await;
+    let mut writers = Vec::new();
+    for journal in &journals {
+        let mut writer = new_writer(&nodes.client(journal)).await;
+        append(&mut writer, journal, 0).await.unwrap();
+        writers.push(writer);
+    }
+    let before = nodes.spread().await;
+    for node in 0..3 {
+        let metrics = Scrape::of(&nodes.metrics_address(node)).await.unwrap();
+        let leads = |journal| {
+            metrics.value(&format!(
+                r#"redoubt_journal_role{{journal="{journal}",role="leader"}}"#
+            ))
+        };
+        assert_eq!(journals.iter().map(leads).sum::<f64>(), 2.0, "node {node}");
+        assert!(
+            metrics.get(r#"redoubt_journal_role{role="leader"}"#).is_some(),
+            "`default` keeps its labels"
+        );
+    }
+
+    tokio::time::sleep(REST).await;
+    assert_eq!(
+        nodes.leaders().await.as_ref(),
+        Ok(&before),
+        "an idle journal held an election"
+    );
+
+    // No client asks for anything, so the nodes must notice by themselves.
+    nodes.kill(0).await;
+    eventually("new leaders", SOON, || nodes.leaders()).await;
+    nodes.start_node(0);
+    let after = nodes.spread().await;
+    for (journal, led) in before.iter().filter(|(_, (leader, _))| *leader != 0) {
+        assert_eq!(
+            after[journal], *led,
+            "{journal} held an election because a follower restarted"
+        );
+    }
+
+    for (journal, writer) in journals.iter().zip(&mut writers) {
+        append(writer, journal, 1).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn leaders_leave_a_slow_disk_and_return_when_it_is_well() {
+    let nodes = NodeSet::start(SMALL).await;
+    let journals = names(0..6);
+    nodes.create(&journals).await;
+    nodes.spread().await;
+    let loads: Vec<Load> = journals
+        .iter()
+        .map(|journal| Load::start(&nodes, journal, Pace::STEADY))
+        .collect();
+    join_all(loads.iter().map(Load::progress)).await;
+
+    nodes.set_slow_disk(Some(1));
+    eventually("no leader on the slow disk", SOON, || async {
+        let leaders = nodes.leaders().await?;
+        leaders
+            .values()
+            .all(|(node, _)| *node != 1)
+            .then_some(())
+            .ok_or(format!("{leaders:?}"))
+    })
+    .await;
+    join_all(loads.iter().map(Load::progress)).await;
+
+    nodes.set_slow_disk(None);
+    nodes.spread().await;
+    join_all(loads.into_iter().map(|load| load.assert_kept(&nodes))).await;
+}
+
+#[tokio::test]
+async fn idle_journals_hold_no_threads_and_no_open_files() {
+    const MORE: u64 = 24;
+    let nodes = NodeSet::start(&format!("{SMALL} --named-editlog-bytes 64KiB")).await;
+    nodes.create(&names(0..3)).await;
+    let usage = || [0, 1, 2].map(|node| Usage::of(&[nodes.program(node).pid()]));
+    let before = usage();
+
+    let journals = names(3..3 + MORE);
+    nodes.create(&journals).await;
+    for journal in &journals {
+        append(&mut new_writer(&nodes.client(journal)).await, journal, 0)
+            .await
+            .unwrap();
+    }
+    // One thread or file for each journal that a node leads would exceed this.
+    let slack = MORE as usize / 3 - 1;
+    eventually("nodes at rest", SOON, || async {
+        let now = usage();
+        let is_level = |(now, before): (&Usage, &Usage)| {
+            now.threads <= before.threads + slack && now.open_files <= before.open_files + slack
+        };
+        now.iter()
+            .zip(&before)
+            .all(is_level)
+            .then_some(())
+            .ok_or(format!("{before:?} became {now:?}"))
+    })
+    .await;
+
+    // A journal that has given up its files takes a write again.
+    for journal in &journals {
+        append(&mut new_writer(&nodes.client(journal)).await, journal, 1)
+            .await
+            .unwrap();
+    }
+}

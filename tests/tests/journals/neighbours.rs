@@ -1,0 +1,217 @@
+//! A journal in trouble holds up no other.
+
+use super::load::{Load, Pace};
+use super::{SMALL, SOON};
+use redoubt_proto::v1::{self, journal_client::JournalClient, tail_response::Event};
+use redoubt_tests::{Cell, NodeSet, Tokens, eventually, flip, place_in};
+use redoubt_types::Quota;
+use std::time::{Duration, Instant};
+use tonic::Streaming;
+
+const BYSTANDER: &str = "bystander";
+
+/// A journal under steady load, with a bare tail stream from each node. The client library would hide a stream that breaks.
+struct Bystander {
+    load: Load,
+    tails: Vec<Streaming<v1::TailResponse>>,
+}
+
+impl Bystander {
+    async fn start(nodes: &NodeSet) -> Bystander {
+        let load = Load::start(nodes, BYSTANDER, Pace::STEADY);
+        Bystander {
+            load,
+            tails: bare_tails(nodes, BYSTANDER).await,
+        }
+    }
+
+    /// New writes are acknowledged, and every node delivers them on its original stream.
+    async fn assert_undisturbed(&mut self, nodes: &NodeSet) {
+        self.load.progress().await;
+        let end = nodes
+            .client(BYSTANDER)
+            .describe(SOON)
+            .await
+            .unwrap()
+            .position
+            .tail
+            .get();
+        for (node, tail) in self.tails.iter_mut().enumerate() {
+            let read = async {
+                loop {
+                    match next_event(tail).await {
+                        Ok(Event::Entry(found)) if found.entry.as_ref().unwrap().start >= end => return,
+                        Ok(_) => {}
+                        Err(e) => panic!("the bystander's stream from node {node} broke: {e}"),
+                    }
+                }
+            };
+            tokio::time::timeout(SOON, read)
+                .await
+                .expect("the bystander's stream goes on");
+        }
+    }
+}
+
+/// Opens a tail at each node, and reads only its first event.
+async fn bare_tails(nodes: &NodeSet, journal: &str) -> Vec<Streaming<v1::TailResponse>> {
+    let open = |node| async move {
+        let client = JournalClient::connect(format!("http://{}", nodes.address(node))).await;
+        let request = v1::TailRequest {
+            journal: journal.to_owned(),
+            follow: true,
+            ..Default::default()
+        };
+        let tail = client.map_err(|e| e.to_string())?.tail(request).await;
+        let mut tail = tail.map_err(|e| e.to_string())?.into_inner();
+        next_event(&mut tail).await.map(|_| tail)
+    };
+    futures_util::future::join_all((0..3).map(|node| eventually("a tail", SOON, move || open(node)))).await
+}
+
+async fn next_event(tail: &mut Streaming<v1::TailResponse>) -> Result<Event, String> {
+    match tail
+        .message()
+        .await
+        .map_err(|e| e.to_string())?
+        .and_then(|message| message.event)
+    {
+        Some(Event::Refused(refusal)) => Err(refusal.message),
+        event => event.ok_or_else(|| "it ended".to_owned()),
+    }
+}
+
+/// Waits until `flood` has stopped at the disk quota.
+async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64) {
+    eventually("a journal at its quota", SOON, || async {
+        let before = flood.acknowledged();
+        let written = (before * Pace::FLOOD.padding_bytes) as u64;
+        assert!(
+            written <= quota_bytes,
+            "{written} bytes passed a quota of {quota_bytes}"
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let copy = nodes.listed(0, journal).await?.copy.ok_or("the copy is closed")?;
+        let is_full = copy.condition == "low" && flood.acknowledged() == before;
+        is_full.then_some(()).ok_or(format!("{copy:?}"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
+    let nodes = NodeSet::start(SMALL).await;
+    // The numbers 1, 4 and 7 are led by the same node.
+    nodes
+        .create(&[BYSTANDER, "b", "c", "full", "e", "f", "limited"])
+        .await;
+    let (disk, rate) = (Quota::DISK_BYTES_MIN, Quota::BYTES_PER_SECOND_MIN);
+    nodes.set_quota("full", Some(disk), None).await;
+    nodes.set_quota("limited", None, Some(rate)).await;
+    nodes.spread().await;
+    let mut bystander = Bystander::start(&nodes).await;
+
+    let began = Instant::now();
+    let limited = Load::start(&nodes, "limited", Pace::FLOOD);
+    // These readers never read, and the flood is far larger than their windows.
+    let _stalled = bare_tails(&nodes, "full").await;
+    let flood = Load::start(&nodes, "full", Pace::FLOOD);
+    fills_up(&nodes, "full", &flood, disk).await;
+    bystander.assert_undisturbed(&nodes).await;
+
+    let raised = disk + disk / 2;
+    nodes.set_quota("full", Some(raised), None).await;
+    flood.progress().await;
+    fills_up(&nodes, "full", &flood, raised).await;
+    flood.assert_kept(&nodes).await;
+
+    // A cell with a replica can compact. No command asks it to, and the default retention would keep everything.
+    let cell = Cell::start(&nodes, "full").await;
+    let _replica = cell.replica().await;
+    let tokens = Tokens::start(cell.port, 1, "full");
+    tokens.progress(20, SOON).await;
+    tokens.stop().await;
+    assert!(nodes.client("full").describe(SOON).await.unwrap().base.is_some());
+    bystander.assert_undisturbed(&nodes).await;
+
+    // A slow machine only lowers what is written. The extra seconds allow for the first burst.
+    let written = (limited.acknowledged() * Pace::FLOOD.padding_bytes) as u64;
+    let allowed = rate * (began.elapsed().as_secs() + 10);
+    assert!(
+        written <= allowed,
+        "{written} bytes passed a rate that allows {allowed}"
+    );
+    limited.assert_kept(&nodes).await;
+    bystander.load.assert_kept(&nodes).await;
+}
+
+#[tokio::test]
+async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
+    let flags = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --merge-bytes 0 --scrub-every 1";
+    let mut nodes = NodeSet::start(flags).await;
+    nodes.create(&[BYSTANDER, "rotten", "closed"]).await;
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    let closed = Load::start(&nodes, "closed", Pace::STEADY);
+    closed.progress().await;
+
+    // A directory in the place of its identity file keeps one copy from opening.
+    let (identity, saved) = (
+        nodes.copy_dir(1, "closed").await.join("identity"),
+        nodes.dir().join("saved"),
+    );
+    nodes.stop(1).await;
+    std::fs::rename(&identity, &saved).unwrap();
+    std::fs::create_dir(&identity).unwrap();
+    nodes.start_node(1);
+    eventually("a copy in trouble", SOON, || async {
+        let listed = nodes.listed(1, "closed").await?;
+        (listed.copy.is_none() && listed.trouble.contains("identity"))
+            .then_some(())
+            .ok_or(format!("{listed:?}"))
+    })
+    .await;
+    let mut bystander = Bystander::start(&nodes).await;
+    bystander.assert_undisturbed(&nodes).await;
+    closed.progress().await;
+
+    for journal in ["rotten", "default"] {
+        let load = Load::start(
+            &nodes,
+            journal,
+            Pace {
+                padding_bytes: 10_000,
+                ..Pace::STEADY
+            },
+        );
+        let client = nodes.client_at(1, journal);
+        eventually("sealed editlogs", SOON, || async {
+            let tail = nodes.listed(1, journal).await?.copy.map_or(0, |copy| copy.tail);
+            (tail > 200_000)
+                .then_some(())
+                .ok_or(format!("the tail is {tail}"))
+        })
+        .await;
+        let (file, at) = place_in(
+            &nodes.copy_dir(1, journal).await,
+            format!("{journal}#1#").as_bytes(),
+        );
+        flip(&file, at + 100);
+        eventually(&format!("the repair of {journal}"), SOON, || async {
+            match client.status().await.remove(0).1 {
+                Ok(status) if status.disk.ranges_repaired > 0 => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        bystander.assert_undisturbed(&nodes).await;
+        load.progress().await;
+        load.assert_kept(&nodes).await;
+    }
+    bystander.load.assert_kept(&nodes).await;
+
+    nodes.stop(1).await;
+    std::fs::remove_dir(&identity).unwrap();
+    std::fs::rename(&saved, &identity).unwrap();
+    nodes.start_node(1);
+    closed.assert_kept(&nodes).await;
+}

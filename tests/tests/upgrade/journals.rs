@@ -1,0 +1,68 @@
+//! The earlier proxy, replay and command line work against today's nodes while those carry named journals.
+
+use super::cluster::{Cluster, SOON};
+use super::{Load, assert_nothing_lost, versions};
+use redoubt_client::WriterError;
+use redoubt_tests::{contains, eventually, served, take_over_and_write};
+use redoubt_types::{JournalName, Quota};
+
+#[tokio::test]
+async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
+    let (earlier, today) = versions();
+    let mut cluster = Cluster::start(&earlier).await;
+    let load = Load::start(&cluster, "default");
+    let catalog = cluster.client("default");
+    let create = async |name| {
+        catalog
+            .create_journal(&JournalName::parse(name).unwrap(), Quota::default(), SOON)
+            .await
+    };
+
+    for node in 0..3 {
+        cluster.healthy(&earlier).await;
+        cluster.stop_node(node).await;
+        if node == 2 && !earlier.has_named_journals().await {
+            // The last earlier node returns as a follower. It could not read a catalog in its log.
+            load.progress().await;
+            cluster.start_node(node, &earlier);
+            cluster.healthy(&earlier).await;
+            match create("early").await {
+                Err(WriterError::Refused { message, .. }) if message.contains("journal-2") => {
+                    println!("refused: {message}")
+                }
+                other => panic!("creating a journal beside an earlier node gave {other:?}"),
+            }
+            cluster.stop_node(node).await;
+        }
+        cluster.start_node(node, &today);
+        load.progress().await;
+    }
+    cluster.healthy(&earlier).await;
+    for name in ["shop", "blog"] {
+        create(name).await.unwrap();
+    }
+    let shop = cluster.client("shop");
+    eventually("the new journal", SOON, || shop.describe(SOON)).await;
+    take_over_and_write(&shop, b"key", b"only in shop").await;
+    cluster.hand_over(&earlier).await;
+    cluster.healthy(&earlier).await;
+    cluster.compact(&earlier).await;
+
+    // The named journals have a majority without node 1 only if the earlier command has replaced node 0 in them too.
+    cluster.wipe_and_replace(0, &today, &earlier).await;
+    cluster.stop_node(1).await;
+    assert!(contains(&served(&shop).await, b"only in shop"));
+    load.progress().await;
+    cluster.start_node(1, &today);
+    cluster.healthy(&earlier).await;
+    assert_nothing_lost(&cluster, &earlier, &load.stop().await).await;
+
+    // The earlier cells have `--journal` too.
+    cluster.journal = "blog";
+    for cell in 0..2 {
+        cluster.replace_cell(cell, &earlier).await;
+    }
+    let load = Load::start(&cluster, "blog");
+    load.progress().await;
+    assert_nothing_lost(&cluster, &today, &load.stop().await).await;
+}

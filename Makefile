@@ -22,6 +22,9 @@ FOLDS ?= 20
 FOLD_KILLS ?= 100
 # How many keys of all types the server has that `make adoption` adopts.
 ADOPT_KEYS ?= 1000000
+# How many journals `make journals` writes to, and how many faults it injects.
+JOURNALS ?= 100
+JOURNALS_ROUNDS ?= 15
 # The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
 FROM ?= ab4c7f6
 RELEASE ?= HEAD
@@ -43,7 +46,7 @@ TESTS ?=
 PLANTED := --features redoubt-journal/planted-bugs,redoubt-client/planted-bugs,redoubt-proxy/planted-bugs,redoubt-replay/planted-bugs
 
 .DEFAULT_GOAL := help
-.PHONY: help up down test nightly lint bench bench-append bench-connections bench-open bench-bases fuzz clean servers networks twemproxy cxx versions clients debian schemas packages nextest ruff compare hunt outages hosts client-mode folds adoption
+.PHONY: help up down test nightly lint bench bench-append bench-connections bench-open bench-bases fuzz clean servers networks twemproxy cxx versions clients debian schemas packages nextest ruff compare hunt outages hosts client-mode folds adoption journals bench-journals
 
 help:
 	@echo 'make up     build, and run a whole cluster on this machine (Ctrl-C stops it; the data stays in $(DIR); PORT_BASE=N for other ports)'
@@ -59,6 +62,7 @@ help:
 	@echo 'make client-mode  $(CLIENT_MODE_KILLS) kills of a replay in client mode (CLIENT_MODE_KILLS=N, CLIENT_MODE_SEED=S)'
 	@echo 'make folds  $(FOLDS) folds under load, then $(FOLD_KILLS) kills while it folds (FOLDS=N, FOLD_KILLS=N)'
 	@echo 'make adoption  a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)'
+	@echo 'make journals  $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)'
 	@echo 'make upgrade  a rolling upgrade from the last release and back, under load (FROM=COMMIT)'
 	@echo 'make record-release  record the API and flags of a commit, which make test then holds later code to (RELEASE=COMMIT)'
 	@echo 'make lint   check formatting, clippy, and that release builds have no planted bugs'
@@ -69,6 +73,7 @@ help:
 	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,100)'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a fold, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
+	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
 	@echo 'make clean  make down, then remove $(DIR) and everything built'
 
 up: servers
@@ -148,14 +153,20 @@ adoption: servers
 		$(CARGO) test --workspace $(PLANTED) --test promises -- --exact --nocapture \
 		adopt::h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_promised_before
 
+# By cargo's own runner, and over the programs that people run, as above. The test holds several connections for each journal.
+journals: servers
+	$(CARGO) build --release --workspace
+	ulimit -n "$$(ulimit -Hn)"; \
+	REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 JOURNALS=$(JOURNALS) JOURNALS_ROUNDS=$(JOURNALS_ROUNDS) \
+		$(CARGO) test --workspace $(PLANTED) --test promises -- --nocapture journals::chaos::
+
 # Both build the programs of another commit, once, in $(TARGET)/releases. `make test` needs neither those nor the history.
 .PHONY: upgrade record-release
 upgrade: servers
 	$(CARGO) build --workspace --bins --test promises $(PLANTED)
 	release=$$(CARGO="$(CARGO)" tests/released/build $(FROM) $(TARGET)/releases) && \
 	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
-		$(CARGO) test --workspace $(PLANTED) --test promises -- --exact --nocapture \
-		upgrade::a_rolling_upgrade_and_downgrade_under_load_lose_nothing
+		$(CARGO) test --workspace $(PLANTED) --test promises -- --nocapture --test-threads=1 upgrade::
 
 record-release: clients
 	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \
@@ -202,6 +213,10 @@ bench-connections: servers
 bench-bases: servers
 	$(CARGO) build --release --workspace
 	$(CARGO) run --release -p redoubt-benches -- bases
+
+bench-journals: servers
+	$(CARGO) build --release --workspace
+	RUST_BACKTRACE=0 $(TARGET)/release/redoubt-bench journals
 
 bench-open:
 	$(CARGO) build --release --workspace

@@ -119,7 +119,7 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
 }
 
 /// Lets this process, and those that it starts, open as many files as the system allows; returns how many.
-fn open_files() -> usize {
+pub(crate) fn open_files() -> usize {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let limit = Rlimit {
         current: maximum,

@@ -11,6 +11,7 @@ mod bases;
 mod connections;
 mod cpu;
 mod generator;
+mod journals;
 mod load;
 mod nodes;
 mod open;
@@ -57,6 +58,8 @@ enum What {
     },
     /// A fold, full syncs, catching up and a killed master, with a gigabyte.
     Bases,
+    /// Many journals on three nodes, beside separate nodes for each.
+    Journals(journals::Wanted),
     /// One node of the bare quorum append: used by `append`.
     #[command(hide = true)]
     BareNode {
@@ -73,6 +76,7 @@ async fn main() -> ExitCode {
         What::Stock(wanted) => stock::run(wanted).await,
         What::Connections { clients } => connections::run(clients).await,
         What::Bases => bases::run().await,
+        What::Journals(wanted) => journals::run(wanted).await,
         What::Generator => {
             generator::run().await;
             Ok(())

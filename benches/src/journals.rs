@@ -1,0 +1,274 @@
+//! What journals cost when they share three nodes, beside three separate nodes for each, and how much one disturbs another.
+//!
+//! Each row is printed as soon as it is measured. A part that fails or runs out of time leaves a row that says so.
+
+mod machine;
+mod rig;
+
+use crate::load::{Crowd, Load, Run, Spell, Target, Test, ms};
+use crate::open::mib;
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, join_all};
+use machine::{Activity, watch};
+use redoubt_tests::{Cell, Usage};
+use rig::{Layout, Rig};
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const WARM_UP: Duration = Duration::from_secs(1);
+/// The neighbour that writes as fast as it can.
+const FLOOD: Load = Load {
+    test: Test::Set,
+    clients: 8,
+    pipeline: 1,
+    bytes: 64 << 10,
+    rate: None,
+};
+const FLOOD_QUOTA_MIB: u64 = 4;
+
+#[derive(clap::Args)]
+pub(crate) struct Wanted {
+    /// Numbers of journals.
+    #[arg(long, value_delimiter = ',', default_value = "1,10,100", value_parser = clap::value_parser!(u16).range(1..=120))]
+    journals: Vec<u16>,
+    /// How many of them are busy, at most.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    busy: u16,
+    /// SETs a second on each busy journal.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// Seconds that a busy row is measured. An idle row takes half as long.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Seconds after which the remaining rows are given up.
+    #[arg(long, default_value_t = 340)]
+    seconds_max: u64,
+}
+
+/// Runs it, and prints the tables.
+///
+/// # Errors
+/// The parts that could not be measured.
+pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
+    crate::connections::open_files();
+    let budget = Duration::from_secs(wanted.seconds_max);
+    let end = Instant::now() + budget;
+    let mut bench = Bench {
+        steady: Load {
+            test: Test::Set,
+            clients: 4,
+            pipeline: 1,
+            bytes: 100,
+            rate: Some(wanted.rate),
+        },
+        spell: Spell {
+            warm_up: WARM_UP,
+            measured: Duration::from_secs(wanted.seconds),
+        },
+        busy: wanted.busy.into(),
+        details: Vec::new(),
+    };
+    let mut failures = Vec::new();
+    println!(
+        "A busy journal takes: {}. Shared nodes also carry an unused `default`.",
+        bench.steady.name()
+    );
+
+    header(
+        "neighbour | its MiB/s | SETs/s | p50 ms | p99 ms | nodes' CPU % of a core | machine busy % | device flushes/s",
+    );
+    let mut rig = Rig::new(Layout::Shared);
+    failures.extend(
+        attempt(
+            "neighbours",
+            Instant::now() + budget / 5,
+            bench.neighbours(&mut rig),
+        )
+        .await,
+    );
+    drop(rig);
+
+    println!("\nCPU, memory, threads, files and context switches are sums over all nodes.");
+    header(
+        "nodes | journals | cells | busy | CPU % of a core | PSS MiB | threads | open files | switches/s | machine busy % \
+         | device flushes/s | SETs/s | p50 ms | p99 ms | worst journal's p50 | worst journal's p99",
+    );
+    for count in wanted.journals {
+        for layout in [Layout::Shared, Layout::Separate] {
+            // The rig outlives a panic, so that its programs do not all print their logs.
+            let mut rig = Rig::new(layout);
+            let (part, until) = (
+                format!("{count} journals, {layout}"),
+                end.min(Instant::now() + budget / 3),
+            );
+            failures.extend(attempt(&part, until, bench.states(&mut rig, count.into())).await);
+            bench
+                .details
+                .extend(rig.limits.iter().map(|limit| format!("{part}: {limit}")));
+        }
+    }
+    println!();
+    bench.details.iter().for_each(|detail| println!("- {detail}"));
+    failures
+        .is_empty()
+        .then_some(())
+        .ok_or_else(|| failures.join("\n"))
+}
+
+/// Runs one part of the benchmark. Returns why it failed, if it did.
+async fn attempt(name: &str, until: Instant, part: impl Future<Output = ()>) -> Option<String> {
+    let why = match tokio::time::timeout_at(until, AssertUnwindSafe(part).catch_unwind()).await {
+        Ok(Ok(())) => return None,
+        Ok(Err(_)) => "failed",
+        Err(_) => "ran out of time",
+    };
+    println!("| {name}: the remaining rows {why} |");
+    Some(format!("{name}: {why}"))
+}
+
+fn header(columns: &str) {
+    println!("\n| {columns} |\n|{}", "---|".repeat(columns.split('|').count()));
+}
+
+struct Bench {
+    /// The load of a busy journal.
+    steady: Load,
+    spell: Spell,
+    busy: usize,
+    /// Lines that follow the tables.
+    details: Vec<String>,
+}
+
+impl Bench {
+    async fn states(&mut self, rig: &mut Rig, journals: usize) {
+        rig.add_journals(journals).await;
+        rig.settle().await;
+        self.row(rig, 0).await;
+
+        let busy = self.busy.min(rig.journals());
+        rig.add_cells(busy).await;
+        self.row(rig, busy).await;
+        rig.fill_with_cells().await;
+        self.row(rig, 0).await;
+        if rig.cells.len() > busy {
+            self.row(rig, busy).await;
+        }
+    }
+
+    async fn row(&mut self, rig: &Rig, busy: usize) {
+        let pids = rig.pids();
+        // The journals' clients start one after the other. Otherwise they would all send at the same moments.
+        let step = Duration::from_secs(1) / self.steady.rate.unwrap_or(1) / busy.max(1) as u32;
+        let loads = rig.cells[..busy]
+            .iter()
+            .zip(0..)
+            .map(|(cell, n)| self.drive(cell, self.steady, step * n));
+        let (runs, (activity, usage)) = tokio::join!(join_all(loads), async {
+            tokio::time::sleep(WARM_UP).await;
+            let measured = self.spell.measured / if busy == 0 { 2 } else { 1 };
+            (watch(&pids, measured).await, Usage::of(&pids))
+        });
+        let (layout, journals, cells) = (rig.layout, rig.journals(), rig.cells.len());
+        println!(
+            "| {} {layout} | {journals} | {cells} | {busy} | {:.1} | {:.0} | {} | {} | {:.0} | {} | {} |",
+            pids.len(),
+            activity.cpu_percent,
+            mib(usage.memory_bytes),
+            usage.threads,
+            usage.open_files,
+            activity.switches_per_second,
+            machine_columns(&activity),
+            latency_columns(&runs),
+        );
+        if busy > 0 {
+            let each: Vec<String> = runs.iter().map(detail).collect();
+            self.details.push(format!(
+                "{journals} journals, {layout}, {cells} cells, p50/p99 ms of each: {}",
+                each.join(", ")
+            ));
+        }
+    }
+
+    async fn neighbours(&self, rig: &mut Rig) {
+        rig.add_journals(2).await;
+        rig.add_cells(2).await;
+        self.beside(rig, "idle", None).await;
+        // The unlimited flood comes last, because the nodes are still merging its editlogs when it has ended.
+        rig.limit_rate(1, Some(FLOOD_QUOTA_MIB << 20)).await;
+        self.beside(
+            rig,
+            &format!("64 KiB values, quota of {FLOOD_QUOTA_MIB} MiB/s"),
+            Some(FLOOD),
+        )
+        .await;
+        rig.limit_rate(1, None).await;
+        self.beside(rig, "64 KiB values, no quota", Some(FLOOD)).await;
+    }
+
+    async fn beside(&self, rig: &Rig, name: &str, neighbour: Option<Load>) {
+        let neighbour =
+            OptionFuture::from(neighbour.map(|load| self.drive(&rig.cells[1], load, Duration::ZERO)));
+        let (run, flood, activity) = tokio::join!(
+            self.drive(&rig.cells[0], self.steady, Duration::ZERO),
+            neighbour,
+            async {
+                tokio::time::sleep(WARM_UP).await;
+                watch(&rig.pids(), self.spell.measured).await
+            }
+        );
+        println!(
+            "| {name} | {:.1} | {:.0} | {:.2} | {:.2} | {:.1} | {} |",
+            flood.map_or(0.0, |flood| flood.per_second() * mib(FLOOD.bytes as u64)),
+            run.per_second(),
+            ms(&run.sets, 0.5),
+            ms(&run.sets, 0.99),
+            activity.cpu_percent,
+            machine_columns(&activity),
+        );
+    }
+
+    async fn drive(&self, cell: &Cell, load: Load, delay: Duration) -> Run {
+        let target = Target {
+            port: cell.port,
+            waits: false,
+            keys: 1000,
+        };
+        let crowd = Crowd::connect(cell.port, load.clients).await;
+        tokio::time::sleep(delay).await;
+        let (run, ()) = crowd.work(load, target, self.spell, &[], || ()).await;
+        assert_eq!(run.first_wrong, None, "a client failed");
+        assert!(run.operations > 0, "no SET was answered");
+        run
+    }
+}
+
+fn machine_columns(activity: &Activity) -> String {
+    let flushes = activity
+        .flushes_per_second
+        .map_or("unknown".to_owned(), |n| format!("{n:.0}"));
+    format!("{:.0} | {flushes}", activity.machine_percent)
+}
+
+fn latency_columns(runs: &[Run]) -> String {
+    let Some(all) = runs
+        .iter()
+        .map(|run| run.sets.clone())
+        .reduce(|all, one| all + one)
+    else {
+        return "| | | |".to_owned();
+    };
+    let rate: f64 = runs.iter().map(Run::per_second).sum();
+    let worst = |quantile| runs.iter().map(|run| ms(&run.sets, quantile)).fold(0.0, f64::max);
+    format!(
+        "{rate:.0} | {:.2} | {:.2} | {:.2} | {:.2}",
+        ms(&all, 0.5),
+        ms(&all, 0.99),
+        worst(0.5),
+        worst(0.99)
+    )
+}
+
+fn detail(run: &Run) -> String {
+    format!("{:.2}/{:.2}", ms(&run.sets, 0.5), ms(&run.sets, 0.99))
+}

@@ -1,0 +1,107 @@
+//! How busy some processes and the whole machine are, and whether the machine has room for more.
+
+use crate::cpu;
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// Idle processes may take this much of the machine. The busy journals need the rest.
+const IDLE_PERCENT_MAX: f64 = 50.0;
+/// Memory and disk space that must stay free.
+const FREE_BYTES_MIN: u64 = 2 << 30;
+
+pub(super) struct Activity {
+    /// Of one core, for the watched processes.
+    pub(super) cpu_percent: f64,
+    /// Of the watched processes. Threads that ended meanwhile are not counted.
+    pub(super) switches_per_second: f64,
+    /// Of all cores, for all processes.
+    pub(super) machine_percent: f64,
+    /// Of the device under the temporary directory, if the kernel counts them.
+    pub(super) flushes_per_second: Option<f64>,
+}
+
+pub(super) async fn watch(pids: &[u32], period: Duration) -> Activity {
+    let processes: Vec<(String, u32)> = pids.iter().map(|pid| (pid.to_string(), *pid)).collect();
+    let cpu_seconds = || cpu::times(&processes).values().sum::<f64>();
+    let switched = switches(pids);
+    let (began, used, flushed, (idle, total)) = (Instant::now(), cpu_seconds(), flushes(), ticks());
+    tokio::time::sleep(period).await;
+    let (seconds, (idle_now, total_now)) = (began.elapsed().as_secs_f64(), ticks());
+    let since = |(thread, now): (PathBuf, u64)| now.saturating_sub(*switched.get(&thread).unwrap_or(&0));
+    Activity {
+        cpu_percent: 100.0 * (cpu_seconds() - used) / seconds,
+        machine_percent: 100.0 * (1.0 - (idle_now - idle) / (total_now - total)),
+        flushes_per_second: flushes()
+            .zip(flushed)
+            .map(|(now, before)| (now - before) / seconds),
+        switches_per_second: switches(pids).into_iter().map(since).sum::<u64>() as f64 / seconds,
+    }
+}
+
+/// What the machine lacks for more idle processes, if anything.
+pub(super) async fn shortage() -> Option<String> {
+    let disk = rustix::fs::statvfs(std::env::temp_dir()).expect("a temporary directory");
+    if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN {
+        return Some("the disk is nearly full".to_owned());
+    }
+    let memory = std::fs::read_to_string("/proc/meminfo").expect("/proc is mounted");
+    if field(&memory, "MemAvailable:") << 10 < FREE_BYTES_MIN {
+        return Some("the memory is nearly full".to_owned());
+    }
+    // The first looks may still see processes starting.
+    let mut busy = 0.0;
+    for _ in 0..4 {
+        busy = watch(&[], Duration::from_millis(500)).await.machine_percent;
+        if busy <= IDLE_PERCENT_MAX {
+            return None;
+        }
+    }
+    Some(format!("the machine is {busy:.0} % busy without load"))
+}
+
+/// The number after `name` at the start of a line, or 0.
+fn field(text: &str, name: &str) -> u64 {
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Context switches so far, by thread.
+fn switches(pids: &[u32]) -> BTreeMap<PathBuf, u64> {
+    let threads = pids
+        .iter()
+        .flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")).expect("the node runs"));
+    let count = |thread: std::fs::DirEntry| {
+        let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
+        Some((
+            thread.path(),
+            field(&status, "voluntary_ctxt_switches:") + field(&status, "nonvoluntary_ctxt_switches:"),
+        ))
+    };
+    threads.flatten().filter_map(count).collect()
+}
+
+/// The machine's idle and total clock ticks so far. Waiting for the disk counts as idle.
+fn ticks() -> (f64, f64) {
+    let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
+    let ticks: Vec<f64> = stat
+        .split_whitespace()
+        .skip(1)
+        .take(8)
+        .map(|n| n.parse().expect("a number"))
+        .collect();
+    (ticks[3] + ticks[4], ticks.iter().sum())
+}
+
+/// Flushes so far. The kernel shows none for a partition, or for a device without a write cache.
+fn flushes() -> Option<f64> {
+    let device = std::fs::metadata(std::env::temp_dir()).ok()?.dev();
+    let numbers = [rustix::fs::major(device), rustix::fs::minor(device)].map(|n| n.to_string());
+    let stats = std::fs::read_to_string("/proc/diskstats").ok()?;
+    let line = stats
+        .lines()
+        .find(|line| line.split_whitespace().take(2).eq(&numbers))?;
+    line.split_whitespace().nth(18)?.parse().ok().filter(|n| *n > 0.0)
+}

@@ -1,0 +1,123 @@
+//! The nodes and cells that are measured. They grow as far as the machine holds them.
+
+use super::machine::shortage;
+use futures_util::future::join_all;
+use redoubt_tests::{Cell, NodeSet};
+use std::time::{Duration, Instant};
+
+/// Separate nodes get the editlogs of a named journal. With the defaults, each would take 200 MB of disk.
+const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
+/// Sets of nodes, or cells, that start between two looks at the machine.
+const STEP: usize = 10;
+/// How long sets of nodes, or cells, are added at most.
+const GROWTH_MAX: Duration = Duration::from_secs(25);
+/// How long nodes are left alone before they count as idle.
+const REST: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Copy)]
+pub(super) enum Layout {
+    /// Named journals on one set of nodes.
+    Shared,
+    /// The journal `default` of one set of nodes each.
+    Separate,
+}
+
+impl std::fmt::Display for Layout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Layout::Shared => "shared",
+            Layout::Separate => "separate",
+        })
+    }
+}
+
+pub(super) struct Rig {
+    pub(super) layout: Layout,
+    /// The cells of the first journals.
+    pub(super) cells: Vec<Cell>,
+    /// Why the rig is smaller than requested.
+    pub(super) limits: Vec<String>,
+    /// Each journal's index in `sets`, and its name.
+    journals: Vec<(usize, String)>,
+    sets: Vec<NodeSet>,
+}
+
+impl Rig {
+    pub(super) fn new(layout: Layout) -> Rig {
+        Rig {
+            layout,
+            cells: Vec::new(),
+            limits: Vec::new(),
+            journals: Vec::new(),
+            sets: Vec::new(),
+        }
+    }
+
+    pub(super) fn journals(&self) -> usize {
+        self.journals.len()
+    }
+
+    /// The nodes' process ids.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.sets.iter().flat_map(NodeSet::pids).collect()
+    }
+
+    /// Gives an empty rig `count` journals, or as many sets of nodes as the machine holds.
+    pub(super) async fn add_journals(&mut self, count: usize) {
+        match self.layout {
+            Layout::Shared => {
+                let names: Vec<String> = (0..count).map(|n| format!("shop-{n}")).collect();
+                self.sets.push(NodeSet::start(FLAGS).await);
+                self.sets[0].create(&names).await;
+                self.sets[0].spread().await;
+                self.journals = names.into_iter().map(|name| (0, name)).collect();
+            }
+            Layout::Separate => {
+                let began = Instant::now();
+                while self.sets.len() < count
+                    && (self.sets.is_empty() || self.has_room("sets of nodes", began).await)
+                {
+                    let more = (self.sets.len()..count).take(STEP).map(|_| NodeSet::start(FLAGS));
+                    self.sets.extend(join_all(more).await);
+                }
+                self.journals = (0..self.sets.len())
+                    .map(|set| (set, "default".to_owned()))
+                    .collect();
+            }
+        }
+    }
+
+    pub(super) async fn settle(&self) {
+        tokio::time::sleep(REST).await;
+    }
+
+    /// Starts cells on the next `count` journals, and waits until they serve.
+    pub(super) async fn add_cells(&mut self, count: usize) {
+        let next = self.journals.iter().skip(self.cells.len()).take(count);
+        let cells = join_all(next.map(|(set, name)| Cell::start(&self.sets[*set], name))).await;
+        join_all(cells.iter().map(Cell::serves)).await;
+        self.cells.extend(cells);
+    }
+
+    /// Starts a cell on every journal, as far as the machine holds them.
+    pub(super) async fn fill_with_cells(&mut self) {
+        let began = Instant::now();
+        while self.cells.len() < self.journals() && self.has_room("cells", began).await {
+            self.add_cells(STEP).await;
+        }
+    }
+
+    pub(super) async fn limit_rate(&self, journal: usize, bytes_per_second: Option<u64>) {
+        let (set, name) = &self.journals[journal];
+        self.sets[*set].set_quota(name, None, bytes_per_second).await;
+    }
+
+    async fn has_room(&mut self, what: &str, began: Instant) -> bool {
+        let late = (began.elapsed() > GROWTH_MAX).then(|| format!("starting them took over {GROWTH_MAX:?}"));
+        let Some(why) = shortage().await.or(late) else {
+            return true;
+        };
+        self.limits.push(format!("no more {what}, because {why}"));
+        false
+    }
+}

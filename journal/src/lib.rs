@@ -5,6 +5,7 @@
 
 pub mod append;
 pub mod base;
+pub mod catalog;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod raft;

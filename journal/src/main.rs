@@ -7,7 +7,7 @@ use redoubt_env::{Env, raise_open_files};
 use redoubt_journal::base::{FoldAfter, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
 use redoubt_journal::segment::Options;
-use redoubt_journal::server::ConnectionLimits;
+use redoubt_journal::server::{ConnectionLimits, run_with, with_causes};
 use redoubt_metrics::Place;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
@@ -49,6 +49,10 @@ struct Args {
     /// Size of one editlog. Also accepted as --segment-bytes. [default: 64MiB, and less on a volume of less than 2 GiB]
     #[arg(long, alias = "segment-bytes", value_parser = bytes(value_parser!(u32)))]
     editlog_bytes: Option<u32>,
+    /// Size of one editlog of a named journal. Each named journal takes four of them even while it is empty. [default: 4MiB, or
+    /// --editlog-bytes if that is less]
+    #[arg(long, value_parser = bytes(value_parser!(u32)))]
+    named_editlog_bytes: Option<u32>,
     /// Size of the memory cache for the newest records.
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(Options::default().cache_bytes))]
     cache_bytes: u64,
@@ -129,20 +133,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// An error and what caused it, as far as it does not say that itself.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(e) = cause {
-        let said = e.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
-        }
-        cause = e.source();
-    }
-    text
-}
-
 /// Sets an option that was given.
 fn set<T>(option: &mut T, given: Option<T>) {
     if let Some(given) = given {
@@ -218,5 +208,5 @@ async fn run(
         ports,
         limits,
     };
-    Ok(redoubt_journal::server::run(Env::real(), config, stop).await?)
+    Ok(run_with(Env::real(), config, args.named_editlog_bytes, Box::pin(stop)).await?)
 }

@@ -204,10 +204,10 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             },
         ),
         (
-            "no journal",
+            "a journal that does not exist",
             Reason::UnknownJournal,
             v1::AcquireWriterRequest {
-                journal: String::new(),
+                journal: "other".into(),
                 ..acquire
             },
         ),

@@ -99,6 +99,7 @@ impl Admission {
             Command::Lineage(l) => self.record_lineage(l),
             Command::Base(b) => self.new_base(b),
             Command::Adopt(a) => self.adopt(a),
+            Command::Catalog(_) => Ok(Verdict::Blank),
         };
         result.unwrap_or_else(Verdict::Refused)
     }

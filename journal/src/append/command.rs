@@ -1,7 +1,9 @@
 //! What the log holds, and its bytes. The tables are in docs/disk-format.md.
 
 use super::Session;
+use crate::catalog::CatalogChange;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message;
 use redoubt_types::{
     Base, BaseName, Chain, ClusterId, Db, Epoch, HolderId, LineageStep, Offset, ReplId, RunId, WallTime,
 };
@@ -130,6 +132,8 @@ pub enum Command {
     Base(NewBase),
     /// The journal begins with a base.
     Adopt(Adopt),
+    /// The catalog changes. Only in the log of `default`.
+    Catalog(CatalogChange),
 }
 
 /// Bytes that are no command.
@@ -147,6 +151,7 @@ mod kind {
     pub(super) const LINEAGE: u8 = 7;
     pub(super) const BASE: u8 = 8;
     pub(super) const ADOPT: u8 = 9;
+    pub(super) const CATALOG: u8 = 10;
 }
 
 impl Command {
@@ -224,6 +229,12 @@ impl Command {
                 out.put_u64_le(epoch.get());
                 put_base(&mut out, base);
             }
+            Command::Catalog(change) => {
+                head(kind::CATALOG);
+                let message = change.to_wire().encode_to_vec();
+                out.put_u32_le(message.len() as u32);
+                out.put_slice(&message);
+            }
         }
         out.freeze()
     }
@@ -297,6 +308,7 @@ impl Command {
                 epoch: r.epoch()?,
                 base: r.base()?,
             }),
+            kind::CATALOG => Command::Catalog(r.catalog_change()?),
             other => return Err(DecodeError(format!("kind {other} is unknown"))),
         };
         if r.0.has_remaining() {
@@ -401,6 +413,17 @@ impl Reader {
             digest: u128::from_le_bytes(self.array()?),
             server: self.text()?,
         })
+    }
+
+    fn catalog_change(&mut self) -> Result<CatalogChange, DecodeError> {
+        let len = self.u32()? as usize;
+        let bytes = self.bytes(len)?;
+        let change = Message::decode(bytes.clone())
+            .ok()
+            .and_then(CatalogChange::from_wire);
+        // A field that this version does not know must not be skipped: nodes would then disagree on the catalog.
+        let whole = change.filter(|change| change.to_wire().encode_to_vec() == bytes);
+        whole.ok_or_else(|| DecodeError("a change of the catalog is malformed".into()))
     }
 
     fn text(&mut self) -> Result<String, DecodeError> {

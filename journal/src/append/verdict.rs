@@ -160,9 +160,9 @@ pub enum Refused {
 /// What became of an entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The entry is Raft's own: a new leader's first, or a membership.
+    /// The entry changes nothing here: a new leader's first, a membership, or a change of the catalog that took no effect.
     Blank,
-    /// Done: genesis, renewal, release, session, lineage or base.
+    /// Done: genesis, renewal, release, session, lineage, base, or a change of the catalog.
     Done,
     /// Bytes joined the journal.
     Admitted {

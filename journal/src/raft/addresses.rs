@@ -18,8 +18,9 @@
 //! another looks for it: `--peers` says where to begin.
 
 use super::config::ProposeError;
-use super::network::{Peers, envelope, said};
+use super::network::{envelope, said};
 use super::node::{Node, Raft};
+use super::peers::Peers;
 use super::types::{Membership, Peer, StoredMembership, TypeConfig};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
@@ -102,7 +103,17 @@ impl Book {
         self.led = Some((now, life));
     }
 
-    /// Whether it was, lately.
+    /// When a leader last reached this node.
+    pub(super) fn led_at(&self) -> Option<BootTime> {
+        self.led.map(|(at, _)| at)
+    }
+
+    /// Whether a member is elsewhere than the membership says.
+    pub(super) fn has_moved(&self) -> bool {
+        self.met.keys().any(|id| self.members.contains_key(id))
+    }
+
+    /// Whether a leader reached this node lately.
     pub(super) fn is_led_since(&self, now: BootTime) -> bool {
         self.led.is_some_and(|(at, _)| now.since(at) < LOST_AFTER)
     }
@@ -334,15 +345,13 @@ impl Node {
                 told: None,
             });
             node.look_around(looks).await;
-            let env = node.env().clone();
             // A copied directory has to be told before its node could stand for election.
             let pause = if node.raft().is_ok() {
                 LOOK_EVERY
             } else {
                 LOOK_EVERY / 10
             };
-            drop(node);
-            env.sleep(pause).await;
+            node.rest(pause).await;
         }
     }
 
@@ -489,6 +498,7 @@ impl Node {
         change: impl Into<ChangeMembers<u64, Peer>>,
         retain: bool,
     ) -> Result<(), ProposeError> {
+        self.wake().await;
         self.leading()?;
         let if_seen: [Precondition<TypeConfig>; 1] = [Precondition::LastMembershipLogId {
             last_membership_log_id: *seen.log_id(),

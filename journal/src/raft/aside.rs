@@ -96,9 +96,10 @@ impl Node {
     }
 
     /// Has the node `to` lead, if it can.
-    pub(super) async fn hand_over_to(&self, to: u64) {
+    pub(crate) async fn hand_over_to(&self, to: u64) {
         let Ok(raft) = self.raft() else { return };
         tracing::info!(to, "hands the leadership over");
+        self.pulse().abdicated = Some(raft.metrics().borrow_watched().current_term);
         if raft.trigger().transfer_leader(to).await.is_err() {
             return;
         }

@@ -14,15 +14,19 @@ use super::types::{
     membership_to_wire,
 };
 use crate::append::{Admission, Command, Event, Happened, Seek, Standing, WriterState};
+use crate::catalog::Catalog;
 use crate::segment::{Metadata, RecordKind, Storage};
 use prost::Message;
 use redoubt_env::planted;
 use redoubt_proto::v1;
 use redoubt_types::{Chain, ClusterId, Db, Epoch, HolderId, Offset, WallTime};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The first byte of a checkpoint.
 const VERSION: u8 = 1;
+/// The first byte of one that has a catalog. An earlier version must refuse it rather than forget the named journals.
+const VERSION_WITH_CATALOG: u8 = 2;
 /// `checkpoint/INDEX` has the checkpoint behind entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
 /// `checkpoint-at/TAIL/INDEX` says that the checkpoint behind entry INDEX was made where the tail was TAIL.
@@ -54,6 +58,14 @@ pub(super) struct Checkpoint {
     pub(super) applied: LogId,
     pub(super) membership: StoredMembership,
     pub(super) standing: Standing,
+    pub(super) catalog: Arc<Catalog>,
+}
+
+fn version_of(message: &v1::Checkpoint) -> u8 {
+    match message.catalog {
+        Some(_) => VERSION_WITH_CATALOG,
+        None => VERSION,
+    }
 }
 
 fn key(index: u64) -> Vec<u8> {
@@ -105,15 +117,11 @@ impl Checkpoint {
         lies_before.then_some(found)
     }
 
-    /// Forgets those that are of no use once the log begins behind entry `index`.
-    pub(super) fn forget_before(storage: &Storage, index: u64) {
-        while let Some((found, value)) = storage.kept(&key(0), &key(index)) {
-            // One that can't be read takes its second key with it only when the log is written anew: it says nothing.
-            if let Some(found) = Self::decode(&value) {
-                storage.forget(key_at(found.standing.tail, found.applied.index));
-            }
-            storage.forget(found);
-        }
+    /// Forgets this one and all before it, once the log begins behind it.
+    pub(super) fn forget_up_to(&self, storage: &Storage) {
+        let index = self.applied.index;
+        storage.forget_between(key(0), key(index));
+        storage.forget_between(key_at(Offset::ZERO, 0), key_at(self.standing.tail, index));
     }
 
     /// The newest one in `metadata`, of whichever cluster: good enough to tell whom to ask, and for nothing else.
@@ -180,9 +188,9 @@ impl Checkpoint {
             begins: s.begins.0.get(),
             begins_chain: s.begins.1.get(),
             events: s.events.behind(0).map(event_to).collect(),
-            catalog: None,
+            catalog: (!self.catalog.is_unused()).then(|| self.catalog.to_wire()),
         };
-        let mut bytes = vec![VERSION];
+        let mut bytes = vec![version_of(&message)];
         bytes.extend_from_slice(&message.encode_to_vec());
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -196,10 +204,9 @@ impl Checkpoint {
             return None;
         }
         let (version, message) = bytes.split_first()?;
-        if *version != VERSION {
-            return None;
-        }
-        let m = v1::Checkpoint::decode(message).ok()?;
+        let m = v1::Checkpoint::decode(message)
+            .ok()
+            .filter(|m| version_of(m) == *version)?;
         let session = match m.session {
             None => None,
             Some(bytes) => match Command::decode(&bytes).ok()? {
@@ -226,6 +233,7 @@ impl Checkpoint {
                 m.membership_at.as_ref().map(log_id_from_wire),
                 membership_from_wire(m.membership?).ok()?,
             ),
+            catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
             standing: Standing {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,

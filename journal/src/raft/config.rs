@@ -130,6 +130,12 @@ pub enum ProposeError {
     /// Too few nodes have room on their disks for data.
     #[error("the disks of the journal's nodes are full: fewer than a majority have room for data")]
     NoRoom,
+    /// The journal has used up its disk quota.
+    #[error("the journal has reached its disk quota of {bytes} bytes")]
+    OverQuota {
+        /// The quota.
+        bytes: u64,
+    },
     /// No quorum, or the leader has not caught up with its own term yet.
     #[error("not now: {0}")]
     NotReady(String),
@@ -142,13 +148,15 @@ pub(super) fn open_metadata(config: &NodeConfig) -> Arc<dyn Metadata> {
     }
 }
 
-pub(super) fn raft_config(cluster: &str) -> Result<Config, openraft::ConfigError> {
+pub(super) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openraft::ConfigError> {
     let ms = |d: Duration| d.as_millis() as u64;
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: ms(HEARTBEAT_INTERVAL),
         election_timeout_min: ms(ELECTION_TIMEOUT_MIN),
         election_timeout_max: ms(ELECTION_TIMEOUT_MAX),
+        // See `pulse.rs`.
+        enable_tick: !is_named,
         max_payload_entries: RAFT_BATCH_ENTRIES_MAX,
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),
         // A node that was cut off must not raise the term when it comes back.

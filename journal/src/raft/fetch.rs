@@ -11,7 +11,7 @@ use redoubt_env::Elapsed;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{self, get_base_response};
 use redoubt_types::limits::{BASE_CHUNK_BYTES, BASE_SILENCE_MAX, GRPC_MESSAGE_BYTES_MAX};
-use redoubt_types::{Base, BaseName, JournalName, payload_crc};
+use redoubt_types::{Base, BaseName, payload_crc};
 
 /// The bytes of an RDB from one of them on, cut anywhere.
 type Rdb = BoxStream<'static, Result<Bytes, String>>;
@@ -136,7 +136,7 @@ impl Node {
             Source::Archive(archive) => {
                 let cluster = self.identity().cluster.as_ref().map(|c| c.cluster);
                 let cluster = cluster.ok_or("this node belongs to no cluster yet")?;
-                let shelf = archive.of(cluster, &JournalName::default());
+                let shelf = archive.of(cluster, self.journal());
                 let opened = self.env().timeout(BASE_SILENCE_MAX, shelf.rdb(&name, from)).await;
                 let rdb = opened.map_err(silent)?.map_err(|e| e.to_string())?;
                 Ok(rdb.map_err(|e| e.to_string()).boxed())
@@ -145,7 +145,7 @@ impl Node {
                 let request = v1::GetBaseRequest {
                     start: None,
                     cluster_id: String::new(),
-                    journal: crate::server::JOURNAL.to_owned(),
+                    journal: self.journal().to_string(),
                     name: Some(redoubt_proto::base_name(&name)),
                     from,
                 };

@@ -3,6 +3,7 @@
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::append::{Admission, Command, EntryIndex, IndexEntry, LeaseKeeper, Verdict};
+use crate::catalog::{Catalog, CatalogChange};
 use crate::segment::Storage;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -23,6 +24,8 @@ pub struct JournalState {
     pub index: EntryIndex,
     /// When renewals were applied.
     pub lease: LeaseKeeper,
+    /// The named journals. Empty except in the journal `default`.
+    pub catalog: Arc<Catalog>,
     pub(super) applied: Option<LogId>,
     pub(super) membership: StoredMembership,
     every: CheckpointEvery,
@@ -41,6 +44,7 @@ impl JournalState {
             admission: Admission::new(),
             index: EntryIndex::default(),
             lease: LeaseKeeper::default(),
+            catalog: Arc::default(),
             applied: None,
             membership: StoredMembership::default(),
             every,
@@ -58,6 +62,7 @@ impl JournalState {
             index: EntryIndex::beginning_at(next, tail),
             applied: Some(checkpoint.applied),
             membership: checkpoint.membership,
+            catalog: checkpoint.catalog,
             checkpointed: (next, tail),
             ..beginning
         };
@@ -98,7 +103,10 @@ impl JournalState {
                 self.since.bytes += data.0.len() as u64;
                 let start = self.admission.position().pending_end;
                 let command = Command::decode(&data.0).map_err(io::Error::other)?;
-                let verdict = self.admission.apply(&command);
+                let verdict = match &command {
+                    Command::Catalog(change) => self.change_catalog(change),
+                    _ => self.admission.apply(&command),
+                };
                 self.follow(&verdict, start, entry.log_id.index);
                 verdict
             }
@@ -107,6 +115,13 @@ impl JournalState {
         self.lease
             .on_applied(entry.log_id.leader_id.term, self.admission.renewals(), env.now());
         Ok(verdict)
+    }
+
+    fn change_catalog(&mut self, change: &CatalogChange) -> Verdict {
+        match Arc::make_mut(&mut self.catalog).apply(change) {
+            true => Verdict::Done,
+            false => Verdict::Blank,
+        }
     }
 
     /// What is to be applied before the next checkpoint is due; 1 and 1 at least.
@@ -127,6 +142,7 @@ impl JournalState {
             applied: self.applied?,
             membership: self.membership.clone(),
             standing: self.admission.standing()?,
+            catalog: self.catalog.clone(),
         };
         let (index, tail) = self.checkpointed;
         self.index.forget_before(index, tail);
@@ -176,6 +192,7 @@ pub struct Progress {
 pub(super) struct Machine {
     state: Arc<Mutex<JournalState>>,
     progress: watch::Sender<Progress>,
+    pub(super) catalog: watch::Sender<Arc<Catalog>>,
     snapshots: Arc<Mutex<Snapshots>>,
     /// Keeps the checkpoints.
     storage: Storage,
@@ -201,6 +218,7 @@ impl Machine {
             snapshots: Arc::new(Mutex::new(snapshots)),
             state: Arc::new(Mutex::new(state)),
             progress: watch::Sender::new(Progress::default()),
+            catalog: watch::Sender::default(),
             storage,
             env,
         };
@@ -232,6 +250,10 @@ impl Machine {
     fn publish(&self) {
         let progress = {
             let state = self.state();
+            // The published reference makes every change copy the catalog, so the pointers differ after one.
+            if !Arc::ptr_eq(&self.catalog.borrow(), &state.catalog) {
+                self.catalog.send_replace(state.catalog.clone());
+            }
             Progress {
                 tail: state.admission.position().tail,
                 replids: state.admission.lineage().map_or(0, |l| l.len()),
@@ -328,7 +350,7 @@ async fn begin_behind(storage: &Storage, checkpoint: &Checkpoint) -> io::Result<
     storage.begin_behind(log_id_to_disk(&checkpoint.applied), checkpoint.encode(), done);
     rx.await
         .unwrap_or_else(|_| Err(io::Error::other("the storage thread has ended")))?;
-    Checkpoint::forget_before(storage, checkpoint.applied.index);
+    checkpoint.forget_up_to(storage);
     Ok(())
 }
 

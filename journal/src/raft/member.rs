@@ -23,12 +23,13 @@ pub use plan::{Change, MEMBERS_MAX};
 
 use super::config::ProposeError;
 use super::node::{Node, Raft};
-use super::types::{Peer, StoredMembership, carried};
-use crate::segment::ClusterMembershipSeed;
+use super::types::{Peer, StoredMembership, carried, membership_to_wire};
+use crate::segment::{ClusterMembershipSeed, SeedMember};
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use plan::{Roll, Step, next_step};
+use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +82,79 @@ impl Node {
                 members: Vec::new(),
             });
         self.adopt(seed).await
+    }
+
+    /// The voters and where they are by now, unless a change of voters is under way.
+    pub(crate) fn settled_voters(&self) -> Option<Vec<SeedMember>> {
+        let metrics = self.raft().ok()?.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let configs = membership.get_joint_config();
+        if configs.len() != 1
+            || configs
+                != metrics
+                    .committed_membership_config
+                    .membership()
+                    .get_joint_config()
+        {
+            return None;
+        }
+        let voter = |id| {
+            let peer = membership.get_node(&id)?;
+            Some(SeedMember {
+                node: NodeId::new(id)?,
+                name: peer.name.clone(),
+                address: self.address_of(id, peer),
+            })
+        };
+        membership.voter_ids().map(voter).collect()
+    }
+
+    /// What this copy knows of its Raft group. The other fields are left empty.
+    pub(crate) fn group(&self) -> v1::JournalCopy {
+        let node_id = self.identity().node.get();
+        let mut copy = v1::JournalCopy {
+            node_id,
+            role: self.role().to_owned(),
+            ..Default::default()
+        };
+        let Ok(raft) = self.raft() else { return copy };
+        copy.cluster_id = self
+            .identity()
+            .cluster
+            .as_ref()
+            .map(|seed| seed.cluster.to_string());
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let stored = &metrics.membership_config;
+        copy.leader = metrics.current_leader.and_then(|id| {
+            let peer = stored.membership().get_node(&id)?;
+            Some(v1::Member {
+                node_id: id,
+                name: peer.name.clone(),
+                address: self.address_of(id, peer),
+            })
+        });
+        copy.membership = Some(membership_to_wire(stored.membership()));
+        copy.membership_committed = stored.log_id() == metrics.committed_membership_config.log_id();
+        copy.term = metrics.current_term;
+        copy
+    }
+
+    /// Takes one step towards `voters`, if the request is meant for this copy and it leads.
+    pub(crate) async fn align(
+        &self,
+        envelope: Option<&v1::RaftEnvelope>,
+        voters: Vec<SeedMember>,
+    ) -> Result<Changing, String> {
+        self.meant_for_us(envelope)?;
+        // Only a first voter proposes the first entry.
+        if self.state().admission.lineage().is_none() {
+            return Err("the journal has not begun".to_owned());
+        }
+        self.change_members(&Change::Align(voters))
+            .await
+            .map_err(|e| e.to_string())?
     }
 
     /// How every member is, if this node leads.

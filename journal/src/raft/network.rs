@@ -4,6 +4,8 @@ use super::addresses::Addresses;
 use super::checkpoint::Checkpoint;
 use super::coalesce::coalesced;
 use super::condition::{Condition, Conditions};
+use super::legs::in_legs;
+use super::peers::Peers;
 use super::types::{
     LogId, Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire,
     vote_to_wire,
@@ -21,13 +23,12 @@ use openraft::{AnyError, OptionalSend};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_client::RaftClient;
-use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, RPC_DEADLINE};
+use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, NodeId};
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::transport::Channel;
 
@@ -40,6 +41,9 @@ pub(super) struct Network {
     pub(super) addresses: Addresses,
     /// A random number of this process.
     pub(super) life: u64,
+    pub(super) peers: Peers,
+    /// Named journals share their connections (`legs.rs`).
+    pub(super) is_named: bool,
 }
 
 /// The connection to one peer.
@@ -49,9 +53,10 @@ pub(super) struct Connection {
     /// Where the peer was when openraft made this, which it goes on using when the peer has moved.
     address: String,
     addresses: Addresses,
-    /// Where `client` leads.
-    led_to: String,
-    client: RaftClient<Channel>,
+    peers: Peers,
+    is_named: bool,
+    /// The connection of the journal `default`, and where it leads.
+    dedicated: Option<(String, RaftClient<Channel>)>,
     me: u64,
     target: u64,
     /// Attempts to stream in a row that brought no answer.
@@ -72,6 +77,8 @@ const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Pause of openraft before another stream, beside that.
 const AGAIN: Duration = Duration::from_millis(10);
+/// What that pause grows to for a named journal. The first echo of a peer that is back ends it.
+const AGAIN_NAMED_MAX: Duration = Duration::from_secs(2);
 
 /// How long a peer may take to take a state.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
@@ -80,14 +87,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Connection {
-        let address = self.addresses.book().of(target, &node.address);
         Connection {
             env: self.env.clone(),
             envelope: envelope(self.cluster, self.me, target),
             address: node.address.clone(),
             addresses: self.addresses.clone(),
-            client: raft_client(&self.env, &address),
-            led_to: address,
+            peers: self.peers.clone(),
+            is_named: self.is_named,
+            dedicated: None,
             me: self.me.get(),
             target,
             failures: Arc::default(),
@@ -142,40 +149,8 @@ pub(super) fn meant_for(
     Ok(())
 }
 
-fn raft_client(env: &Env, address: &str) -> RaftClient<Channel> {
-    RaftClient::new(crate::server::channel(env, address))
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-}
-
-/// Peers by address, for calls that are not replication. A connection is made once, and again when it breaks.
-pub(super) struct Peers {
-    env: Env,
-    clients: Mutex<BTreeMap<String, RaftClient<Channel>>>,
-}
-
-impl Peers {
-    pub(super) fn new(env: Env) -> Self {
-        Peers {
-            env,
-            clients: Mutex::default(),
-        }
-    }
-
-    /// The peer at `address`.
-    pub(super) fn at(&self, address: &str) -> RaftClient<Channel> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = clients.get(address) {
-            return client.clone();
-        }
-        let client = raft_client(&self.env, address);
-        clients.insert(address.to_owned(), client.clone());
-        client
-    }
-}
-
 /// What a status says, for people. tonic says no more than "transport error"; the cause is at the end of the chain.
-pub(super) fn said(status: &tonic::Status) -> String {
+pub(crate) fn said(status: &tonic::Status) -> String {
     let mut text = status.message().to_owned();
     let mut cause = status.source();
     while let Some(e) = cause {
@@ -288,18 +263,19 @@ impl Connection {
             if self.pauses {
                 self.env.sleep(pause).await;
             }
-            self.led_to.clear();
+            self.dedicated = None;
         }
     }
 
     /// The peer, where it is by now.
     fn client(&mut self) -> RaftClient<Channel> {
         let address = self.addresses.book().of(self.target, &self.address);
-        if address != self.led_to {
-            self.client = raft_client(&self.env, &address);
-            self.led_to = address;
+        if self.is_named {
+            return self.peers.at(&address);
         }
-        self.client.clone()
+        self.dedicated.take_if(|(led_to, _)| *led_to != address);
+        let connect = || (address.clone(), self.peers.dedicated(&address));
+        self.dedicated.get_or_insert_with(connect).1.clone()
     }
 
     fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> v1::RaftVoteRequest {
@@ -375,10 +351,16 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let (envelope, life) = (self.envelope.clone(), self.life);
             let requests =
                 coalesced(self.env.clone(), input).map(move |rpc| append_to_wire(&envelope, life, &rpc));
-            let mut client = self.client();
-            let call = client.append_entries(requests);
-            let limit = STREAM_DEADLINE.max(option.hard_ttl());
-            let answers = self.deadline(RPCTypes::AppendEntries, limit, call).await?;
+            let answers = if self.is_named {
+                let (addresses, target, listed) = (self.addresses.clone(), self.target, self.address.clone());
+                let address = move || addresses.book().of(target, &listed);
+                in_legs(self.env.clone(), self.peers.clone(), address, requests.boxed()).boxed()
+            } else {
+                let mut client = self.client();
+                let call = client.append_entries(requests);
+                let limit = STREAM_DEADLINE.max(option.hard_ttl());
+                self.deadline(RPCTypes::AppendEntries, limit, call).await?.boxed()
+            };
             let (conditions, env, target) = (self.conditions.clone(), self.env.clone(), self.target);
             let results = answers.map(move |answer| match answer {
                 Ok(answer) => {
@@ -420,7 +402,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(AGAIN)))
+        let longest = if self.is_named { AGAIN_NAMED_MAX } else { AGAIN };
+        let pauses = std::iter::successors(Some(AGAIN), move |pause| Some(longest.min(*pause * 2)));
+        Some(Backoff::new(pauses))
     }
 
     async fn full_snapshot(

@@ -1,29 +1,33 @@
-//! One node: its storage, its identity, and Raft once it belongs to a cluster.
+//! One node's copy of one journal: its storage, its identity, and Raft once it belongs to a cluster.
 
 use super::addresses::Addresses;
 use super::checkpoint::{Checkpoint, began_as};
 use super::condition::Conditions;
-use super::config::{NodeConfig, NodeError, ProposeError, open_metadata, raft_config};
+use super::config::{NodeConfig, NodeError, ProposeError, raft_config};
 use super::log_store::LogStore;
 use super::machine::{JournalState, Machine, Progress};
-use super::network::{Network, Peers, meant_for};
+use super::network::{Network, meant_for};
+use super::open::{CopyConfig, Directory, Named};
 use super::pages::Pages;
-use super::proposal::{Proposed, forward};
+use super::peers::Peers;
+use super::proposal::forward;
+use super::pulse::Pulse;
 use super::repair::fetched;
 use super::types::{Data, Peer, TypeConfig, log_id_from_disk};
-use crate::append::{Command, Genesis, IndexEntry, Seek, Verdict};
+use super::usage::Usage;
+use crate::append::{Command, Genesis, IndexEntry, Seek};
 use crate::base::{BaseStore, Turns};
+use crate::catalog::{Catalog, DEFAULT_NUMBER};
 use crate::segment::{
     Checked, ClusterMembershipSeed, DiskTally, Identity, LogId, LogRecord, ReadError, Recovered, Rot, Storage,
 };
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use openraft::impls::ProgressResponder;
 use redoubt_env::{Env, Task};
 use redoubt_proto::v1;
-use redoubt_types::NodeId;
-use redoubt_types::limits::{RAFT_BATCH_BYTES_MAX, RPC_DEADLINE};
+use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
+use redoubt_types::{JournalName, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -52,6 +56,13 @@ impl Drop for Unfinished<'_> {
 pub struct Node {
     env: Env,
     config: NodeConfig,
+    journal: JournalName,
+    /// `None` for the journal `default`.
+    pub(super) named: Option<Named>,
+    pub(super) pulse: Mutex<Pulse>,
+    /// Whether the tasks of the upkeep may rest.
+    pub(super) quiet: watch::Sender<bool>,
+    pub(super) usage: Mutex<Usage>,
     pub(super) storage: Storage,
     /// What followers told of their disks, while this node leads.
     pub(super) conditions: Conditions,
@@ -83,22 +94,19 @@ impl Node {
     /// # Errors
     /// When the directory is locked, damaged below what is known durable, or of an unknown format.
     pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<Node>, NodeError> {
-        let metadata = open_metadata(&config);
-        let options = config.storage;
-        let opened = Storage::open(&env, &config.dir, &config.name, options, metadata);
-        let (storage, recovered) = opened.inspect_err(|e| {
-            if e.is_for_want_of_room()
-                && let Err(e) = BaseStore::clear(&env, &config.dir)
-            {
-                tracing::warn!("what is on its way of bases can't be removed: {e}");
-            }
-        })?;
-        if recovered.truncated_bytes > 0 {
-            tracing::warn!(
-                bytes = recovered.truncated_bytes,
-                "cut what a crash left unfinished at the log's end"
-            );
-        }
+        let copy = CopyConfig::of_default(env, config);
+        let directory = copy.open_directory()?;
+        Node::start(copy, directory).await
+    }
+
+    /// The part of [`Node::open`] that does not block.
+    pub(crate) async fn start(copy: CopyConfig, directory: Directory) -> Result<Arc<Node>, NodeError> {
+        let CopyConfig { env, config, named } = copy;
+        let Directory {
+            storage,
+            recovered,
+            bases,
+        } = directory;
         let every = config.checkpoint_every;
         let committed = recovered.committed.as_ref().map(log_id_from_disk);
         let beginning = match &recovered.beginning {
@@ -111,8 +119,15 @@ impl Node {
         let node = Arc::new(Node {
             machine: Machine::new(env.clone(), storage.clone(), state, beginning),
             pages: Pages::new(env.clone(), storage.clone(), every),
-            peers: Peers::new(env.clone()),
-            bases: BaseStore::open(&env, &config.dir).map_err(NodeError::Bases)?,
+            peers: named
+                .as_ref()
+                .map_or_else(|| Peers::new(env.clone()), |named| named.peers.clone()),
+            journal: named.as_ref().map(|named| named.name.clone()).unwrap_or_default(),
+            named,
+            pulse: Mutex::default(),
+            quiet: watch::Sender::new(false),
+            usage: Mutex::default(),
+            bases,
             turns: Mutex::default(),
             identity: Mutex::new(recovered.identity.clone()),
             raft: watch::Sender::new(None),
@@ -146,6 +161,20 @@ impl Node {
     /// What the node is told at start.
     pub fn config(&self) -> &NodeConfig {
         &self.config
+    }
+
+    /// The journal that this is a copy of.
+    pub fn journal(&self) -> &JournalName {
+        &self.journal
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.named.as_ref().map_or(DEFAULT_NUMBER, |named| named.number)
+    }
+
+    /// Tells of every change of the catalog on this node.
+    pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
+        self.machine.catalog.subscribe()
     }
 
     /// The environment.
@@ -275,6 +304,11 @@ impl Node {
     /// Ends Raft, then the storage: its directory can be opened again afterwards, by this process only if both ended in
     /// order, which is what is returned. Else something may still act on what this node was.
     pub async fn shutdown(&self) -> bool {
+        // A stalled stream may keep this node in memory. Its upkeep must not touch a directory that is opened again.
+        self.stewards
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
         let raft = self.raft.borrow().clone();
         // Raft waits for what it gave the storage, and that may wait for room.
         self.storage.hurry();
@@ -317,7 +351,7 @@ impl Node {
     }
 
     /// Makes the node one of a cluster, durably, and starts Raft.
-    pub(super) async fn adopt(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
+    pub(crate) async fn adopt(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
         let _one_at_a_time = self.bootstrapping.lock().await;
         let mut identity = self.identity().clone();
         match &identity.cluster {
@@ -359,10 +393,13 @@ impl Node {
             conditions: self.conditions.clone(),
             addresses: self.addresses.clone(),
             life: self.life,
+            peers: self.peers.clone(),
+            is_named: self.named.is_some(),
         };
         let unfinished = Unfinished(&self.start_cut);
         let store = LogStore::new(self.storage.clone(), &self.recovered, self.machine.clone());
-        let config = Arc::new(raft_config(&seed.cluster.to_string()).map_err(|e| fatal(&e))?);
+        let config =
+            Arc::new(raft_config(&seed.cluster.to_string(), self.named.is_some()).map_err(|e| fatal(&e))?);
         let raft = Raft::new(me.get(), config, network, store, self.machine.clone())
             .await
             .map_err(|e| fatal(&e))?;
@@ -489,42 +526,6 @@ impl Node {
         }
         Ok((raft, term))
     }
-
-    /// Proposes a command. Proposals made one after the other reach the log in that order, or not at all.
-    ///
-    /// # Errors
-    /// When this node may not propose; nothing was proposed then.
-    pub async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
-        let (raft, term) = self.leading()?;
-        self.admits_command(command, &raft, term)?;
-        let (responder, verdict) = ProgressResponder::complete_only();
-        let enqueued = raft
-            .client_write_ff(Data(command.encode()), Some(responder))
-            .await;
-        enqueued.map_err(|fatal| ProposeError::NotReady(fatal.to_string()))?;
-        Ok(Proposed(verdict))
-    }
-
-    /// Proposes a command that is decided by `decide` from the state that it will be proposed against, and
-    /// waits for its verdict.
-    ///
-    /// # Errors
-    /// `Ok(Err(_))` is `decide`'s own refusal; `Err(_)` as for [`Node::propose`] and [`Proposed::verdict`].
-    pub async fn propose_if<R>(
-        &self,
-        decide: impl FnOnce(&JournalState) -> Result<Command, R>,
-    ) -> Result<Result<Verdict, R>, ProposeError> {
-        self.leading()?;
-        let command = match decide(&self.state()) {
-            Ok(command) => command,
-            Err(refused) => return Ok(Err(refused)),
-        };
-        let proposed = self.propose(&command).await?;
-        let verdict = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
-        verdict
-            .map_err(|e| ProposeError::NotReady(e.to_string()))?
-            .map(Ok)
-    }
 }
 
 /// Proposes the journal's first entry whenever this node leads, until one is applied.
@@ -534,6 +535,8 @@ async fn propose_genesis(env: Env, raft: Raft, machine: Machine, genesis: Comman
             && let Err(e) = raft.client_write(Data(genesis.encode())).await
         {
             tracing::debug!("the first entry was not written yet: {e}");
+            // A named journal's leader may have rested meanwhile.
+            drop(raft.trigger().heartbeat().await);
         }
         env.sleep(GENESIS_EVERY).await;
     }

@@ -31,7 +31,7 @@ const BESIDES_BYTES: u64 = 1024 * 1024;
 pub(super) struct Outlook {
     /// What is left for the next base.
     next_base: NextBase,
-    /// There is hardly more than that: the past that is kept for restores goes first, and a fold is due if it has room.
+    /// There is hardly more than that, or the quota is near: the past that is kept for restores goes first, and a fold is due if it has room.
     pub(super) is_short: bool,
     /// There is as much as the next base needs at least.
     fits: bool,
@@ -91,9 +91,7 @@ impl Node {
             if let Err(why) = node.look_at_room().await {
                 tracing::warn!("how much room the next base has is not known: {why}");
             }
-            let env = node.env().clone();
-            drop(node);
-            env.sleep(LOOK_EVERY).await;
+            node.rest(LOOK_EVERY).await;
         }
     }
 
@@ -116,8 +114,13 @@ impl Node {
         self.storage.keep_room_for(outlook.next_base);
         let hears_of_commits = self.leading().is_ok() || self.addresses.book().is_led_since(self.env().now());
         let left_over = left_over(shelf.settled, shelf.refused, hears_of_commits);
-        self.conditions.board().outlook = Outlook { left_over, ..outlook };
-        Ok(())
+        let is_short = outlook.is_short || self.usage().is_short(bases.newest);
+        self.conditions.board().outlook = Outlook {
+            left_over,
+            is_short,
+            ..outlook
+        };
+        self.measure_disk().await
     }
 
     /// Whether a fold is due on this leader for the room that it will give, with `since` bytes of the stream behind the base: at once where data

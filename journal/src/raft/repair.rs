@@ -22,11 +22,16 @@
 //! The reasoning is that of "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18), with marks in place of its
 //! identifiers.
 
+mod service;
+
+pub use service::RepairService;
+
 use super::addresses::Caller;
 use super::checkpoint::Checkpoint;
-use super::config::{NodeConfig, NodeError, open_metadata};
-use super::network::{Peers, envelope, meant_for, said};
-use super::service::fetch_refused;
+use super::config::{NodeConfig, NodeError};
+use super::network::{envelope, said};
+use super::open::CopyConfig;
+use super::peers::Peers;
 use super::types::{
     Membership, entry_from_disk, entry_from_wire, entry_to_disk, entry_to_wire, log_id_from_disk,
     log_id_to_wire,
@@ -35,16 +40,16 @@ use crate::segment::{
     ClusterMembershipSeed, Gap, LogId, LogRecord, Metadata, NOBODY, PAYLOAD_BYTES_MAX, RecordKind,
     SEGMENT_BYTES_MAX, Salvage,
 };
+use crate::workers;
 use futures_util::future::join_all;
-use futures_util::stream::BoxStream;
 use redoubt_env::Env;
 use redoubt_proto::v1;
-use redoubt_proto::v1::raft_server::Raft;
+use redoubt_types::ClusterId;
 use redoubt_types::limits::{RAFT_BATCH_BYTES_MAX, RPC_DEADLINE};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Response;
 
 /// Pause between attempts to close what is open.
 const TRY_AGAIN: Duration = Duration::from_millis(300);
@@ -130,7 +135,12 @@ impl Repair {
     /// # Errors
     /// When it can't be read, or nothing around the damage tells what is missing.
     pub fn open(env: &Env, config: &NodeConfig) -> Result<Option<Repair>, NodeError> {
-        let metadata = open_metadata(config);
+        Repair::of(&CopyConfig::of_default(env.clone(), config.clone()))
+    }
+
+    /// As [`Repair::open`], for any journal. Blocks.
+    pub(crate) fn of(copy: &CopyConfig) -> Result<Option<Repair>, NodeError> {
+        let (env, config, metadata) = (&copy.env, &copy.config, copy.metadata());
         let salvage = Salvage::open(env, &config.dir, &*metadata, &mut |_| {})?;
         let Some(seed) = salvage.identity().cluster.clone() else {
             return Ok(None);
@@ -151,6 +161,10 @@ impl Repair {
             others: Arc::new(Mutex::new(others)),
             salvage: Arc::new(Mutex::new(salvage)),
         }))
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.caller.cluster
     }
 
     /// The service that a node has meanwhile.
@@ -212,16 +226,13 @@ impl Repair {
             for gap in gaps.iter().filter(|gap| !gap.waits()) {
                 match self.find(gap).await {
                     Ok((as_there, records, peer)) => {
-                        lock(&self.salvage)
-                            .close_gap(&as_there, &records)
+                        let (salvage, count) = (self.salvage.clone(), records.len());
+                        workers::run(&self.env, move || lock(&salvage).close_gap(&as_there, &records))
+                            .await
+                            .map_err(|error| NodeError::Storage(error.to_string()))?
                             .map_err(|failure| NodeError::Storage(failure.to_string()))?;
                         let first = as_there.first_wanted();
-                        tracing::info!(
-                            first,
-                            records = records.len(),
-                            peer,
-                            "repaired what rotted on this disk"
-                        );
+                        tracing::info!(first, records = count, peer, "repaired what rotted on this disk");
                         closed.push(*gap);
                     }
                     Err(why) if attempts.is_multiple_of(TELL_EVERY) => {
@@ -502,130 +513,6 @@ pub(super) fn fetched(
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// What a node answers while its gaps are being closed.
-pub struct RepairService {
-    caller: Caller,
-    others: Arc<Mutex<Others>>,
-    /// Weak: a connection that outlives the repair must not keep the directory locked.
-    salvage: Weak<Mutex<Salvage>>,
-}
-
-impl RepairService {
-    fn fetch(&self, request: &v1::RaftFetchRequest) -> Result<v1::RaftFetchResponse, String> {
-        let cluster = self.caller.cluster.to_string();
-        meant_for(request.envelope.as_ref(), &cluster, self.caller.me)?;
-        let salvage = self.salvage.upgrade().ok_or("the repair is over")?;
-        let salvage = lock(&salvage);
-        let before = request.first.checked_sub(1).and_then(|i| salvage.log_id_at(i));
-        let records = salvage
-            .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
-            .map_err(|e| e.to_string())?;
-        // Its end says nothing while something is missing.
-        fetched(records, before, None, salvage.committed_end())
-    }
-}
-
-impl RepairService {
-    /// Who it is, and whom it knows: nodes that are all being repaired find each other by that.
-    fn met(&self, request: &v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
-        let to = request.envelope.as_ref().map_or(0, |e| e.to_node);
-        let meant = request.envelope.as_ref().map(|e| v1::RaftEnvelope {
-            to_node: if to == 0 { self.caller.me.get() } else { to },
-            ..e.clone()
-        });
-        meant_for(meant.as_ref(), &self.caller.cluster.to_string(), self.caller.me)?;
-        let others = lock(&self.others).clone().into_iter();
-        let members = others.map(|(node_id, other)| v1::Member {
-            node_id,
-            name: other.name,
-            address: other.address,
-        });
-        Ok(self.caller.answer(members.collect(), false))
-    }
-}
-
-/// The answer to everything else: as that of a node that is not there.
-fn not_now<T>() -> Result<Response<T>, Status> {
-    Err(Status::unavailable("this node is repairing its log"))
-}
-
-#[tonic::async_trait]
-impl Raft for RepairService {
-    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
-
-    async fn append_entries(
-        &self,
-        _: Request<Streaming<v1::RaftAppendRequest>>,
-    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        not_now()
-    }
-
-    async fn vote(&self, _: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        not_now()
-    }
-
-    async fn pre_vote(
-        &self,
-        _: Request<v1::RaftVoteRequest>,
-    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        not_now()
-    }
-
-    async fn transfer_leader(
-        &self,
-        _: Request<v1::RaftTransferRequest>,
-    ) -> Result<Response<v1::RaftTransferResponse>, Status> {
-        not_now()
-    }
-
-    async fn read_index(
-        &self,
-        _: Request<v1::RaftReadIndexRequest>,
-    ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
-        not_now()
-    }
-
-    async fn current_vote(
-        &self,
-        _: Request<v1::RaftCurrentVoteRequest>,
-    ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
-        not_now()
-    }
-
-    async fn fetch_entries(
-        &self,
-        request: Request<v1::RaftFetchRequest>,
-    ) -> Result<Response<v1::RaftFetchResponse>, Status> {
-        let answer = self.fetch(request.get_ref());
-        Ok(Response::new(answer.unwrap_or_else(fetch_refused)))
-    }
-
-    async fn meet(
-        &self,
-        request: Request<v1::RaftMeetRequest>,
-    ) -> Result<Response<v1::RaftMeetResponse>, Status> {
-        let met = self.met(request.get_ref());
-        Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
-            refused: Some(why),
-            ..Default::default()
-        })))
-    }
-
-    async fn install_snapshot(
-        &self,
-        _: Request<v1::RaftSnapshotRequest>,
-    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
-        not_now()
-    }
-
-    async fn holds_base(
-        &self,
-        _: Request<v1::RaftHoldsBaseRequest>,
-    ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
-        not_now()
-    }
 }
 
 #[cfg(test)]

@@ -86,54 +86,15 @@ fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>
 }
 
 impl RaftService {
-    async fn voted(&self, request: v1::RaftVoteRequest, pre: bool) -> Result<v1::RaftVoteResponse, String> {
-        let raft = self.node.meant_for_us(request.envelope.as_ref())?;
-        let rpc = vote_request(&request)?;
-        let answer = if pre {
-            raft.pre_vote(rpc).await
-        } else {
-            raft.vote(rpc).await
-        };
-        let answer = answer.map_err(|e| e.to_string())?;
-        Ok(v1::RaftVoteResponse {
-            vote: Some(vote_to_wire(&answer.vote)),
-            granted: answer.vote_granted,
-            last: answer.last_log_id.as_ref().map(log_id_to_wire),
-            refused: None,
-        })
-    }
-}
-
-fn or_vote_refused(result: Result<v1::RaftVoteResponse, String>) -> Response<v1::RaftVoteResponse> {
-    Response::new(result.unwrap_or_else(|why| v1::RaftVoteResponse {
-        refused: Some(why),
-        ..Default::default()
-    }))
-}
-
-/// The answer to a node whose records can't be had from here.
-pub(super) fn fetch_refused(why: String) -> v1::RaftFetchResponse {
-    v1::RaftFetchResponse {
-        refused: Some(why),
-        ..Default::default()
-    }
-}
-
-#[tonic::async_trait]
-impl Raft for RaftService {
-    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
-
-    async fn append_entries(
+    /// Answers a stream of entries whose `first` request has been read.
+    pub(crate) fn replicate(
         &self,
-        request: Request<Streaming<v1::RaftAppendRequest>>,
-    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        let mut requests = request.into_inner();
-        let Some(first) = requests.message().await? else {
-            return Ok(Response::new(stream::empty().boxed()));
-        };
+        first: v1::RaftAppendRequest,
+        requests: Streaming<v1::RaftAppendRequest>,
+    ) -> BoxStream<'static, Result<v1::RaftAppendResponse, Status>> {
         let raft = match self.node.meant_for_us(first.envelope.as_ref()) {
             Ok(raft) => raft,
-            Err(why) => return Ok(Response::new(stream::iter([Ok(append_refused(why))]).boxed())),
+            Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
         };
         let life = first.life;
         // A request that can't be taken ends the input; its refusal follows the answers to those before it.
@@ -180,7 +141,58 @@ impl Raft for RaftService {
                 }
             })
         });
-        Ok(Response::new(answers.boxed()))
+        answers.boxed()
+    }
+
+    async fn voted(&self, request: v1::RaftVoteRequest, pre: bool) -> Result<v1::RaftVoteResponse, String> {
+        let raft = self.node.meant_for_us(request.envelope.as_ref())?;
+        let rpc = vote_request(&request)?;
+        let answer = if pre {
+            if let Some(denial) = self.node.deny_pre_vote(&raft) {
+                return Ok(denial);
+            }
+            raft.pre_vote(rpc).await
+        } else {
+            raft.vote(rpc).await
+        };
+        let answer = answer.map_err(|e| e.to_string())?;
+        Ok(v1::RaftVoteResponse {
+            vote: Some(vote_to_wire(&answer.vote)),
+            granted: answer.vote_granted,
+            last: answer.last_log_id.as_ref().map(log_id_to_wire),
+            refused: None,
+        })
+    }
+}
+
+fn or_vote_refused(result: Result<v1::RaftVoteResponse, String>) -> Response<v1::RaftVoteResponse> {
+    Response::new(result.unwrap_or_else(|why| v1::RaftVoteResponse {
+        refused: Some(why),
+        ..Default::default()
+    }))
+}
+
+/// The answer to a node whose records can't be had from here.
+pub(super) fn fetch_refused(why: String) -> v1::RaftFetchResponse {
+    v1::RaftFetchResponse {
+        refused: Some(why),
+        ..Default::default()
+    }
+}
+
+#[tonic::async_trait]
+impl Raft for RaftService {
+    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
+
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<v1::RaftAppendRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        let mut requests = request.into_inner();
+        let Some(first) = requests.message().await? else {
+            return Ok(Response::new(stream::empty().boxed()));
+        };
+        Ok(Response::new(self.replicate(first, requests)))
     }
 
     async fn vote(

@@ -5,6 +5,7 @@ use super::config::ProposeError;
 use super::node::{Node, Raft};
 use crate::append::Command;
 use crate::base::ReadBaseError;
+use crate::catalog::CatalogChange;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::sync::Weak;
@@ -26,8 +27,9 @@ impl Node {
     /// Whether there is room for data, as far as this leader of `term` knows (H4).
     ///
     /// # Errors
-    /// [`ProposeError::NoRoom`].
+    /// [`ProposeError::NoRoom`] or [`ProposeError::OverQuota`].
     pub(super) fn admits_data(&self, raft: &Raft, term: u64) -> Result<(), ProposeError> {
+        self.usage().admits_data()?;
         let me = (self.identity().node.get(), self.condition());
         let now = self.env().now();
         let metrics = raft.metrics();
@@ -52,7 +54,10 @@ impl Node {
         let mine = self.condition();
         let has_room = match command {
             Command::Append(_) => return self.admits_data(raft, term),
-            Command::Base(_) => mine < Condition::Full || self.storage.has_last_room(0),
+            // Both give the disk room.
+            Command::Base(_) | Command::Catalog(CatalogChange::Delete(_)) => {
+                mine < Condition::Full || self.storage.has_last_room(0)
+            }
             _ if mine == Condition::Full => false,
             _ => {
                 let metrics = raft.metrics();
@@ -69,9 +74,7 @@ impl Node {
     pub(super) async fn look_after(node: Weak<Node>) {
         while let Some(node) = node.upgrade() {
             let rest = node.look().await;
-            let env = node.env().clone();
-            drop(node);
-            env.sleep(rest).await;
+            node.rest(rest).await;
         }
     }
 
@@ -87,6 +90,10 @@ impl Node {
                     told = why;
                 }
                 Err(_) => {}
+            }
+            if told.is_empty() {
+                node.rest(LOOK_AT_BASES_EVERY).await;
+                continue;
             }
             let env = node.env().clone();
             drop(node);

@@ -140,6 +140,7 @@ impl Node {
                 applied,
                 membership: state.membership,
                 standing,
+                catalog: state.catalog,
             });
             let raft = self.raft().map_err(|e| e.to_string())?;
             raft.trigger().snapshot().await.map_err(|e| e.to_string())?;

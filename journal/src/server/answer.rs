@@ -34,7 +34,7 @@ pub(super) fn not_proposed(e: ProposeError) -> v1::Refusal {
             ..refusal(Reason::NotLeader, message)
         },
         ProposeError::NotReady(_) => again(Reason::NotReady, message, SOON),
-        ProposeError::NoRoom => again(Reason::NoRoom, message, WHEN_FULL),
+        ProposeError::NoRoom | ProposeError::OverQuota { .. } => again(Reason::NoRoom, message, WHEN_FULL),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Bases at the edge of a node: read, taken, made the journal's; and whose turn it is to make one.
 
 use super::answer::{invalid, not_proposed, refusal, refused};
+use super::host::OpenCopy;
 use super::journal::check;
 use super::replicas::ReplicaBoard;
 use crate::append::{Adopt, NewBase, Verdict};
@@ -25,6 +26,7 @@ const ANSWERS_AHEAD: usize = 16;
 
 pub(super) type Got = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
 pub(super) type Put = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
+type NextPart = Result<Option<v1::put_base_request::Part>, v1::Refusal>;
 
 fn not_read(e: &ReadBaseError) -> v1::Refusal {
     let reason = match e {
@@ -91,10 +93,17 @@ pub(super) async fn list(node: &Node, r: &v1::ListBasesRequest) -> v1::ListBases
     }
 }
 
-/// Takes a base.
-pub(super) fn put(node: &Arc<Node>, parts: Streaming<v1::PutBaseRequest>) -> Put {
+/// Takes a base, whose `first` part has been read.
+pub(super) fn put(copy: &OpenCopy, first: NextPart, parts: Streaming<v1::PutBaseRequest>) -> Put {
     let (answers, told) = mpsc::channel(ANSWERS_AHEAD);
-    let task = node.env().spawn(take(node.clone(), parts, answers));
+    let (closed, taken) = (copy.closed(), take(copy.node.clone(), first, parts, answers));
+    let task = copy.node.env().spawn(async move {
+        tokio::select! {
+            biased; // a closed copy's directory may be open again, and must not be written to
+            () = closed => {}
+            () = taken => {}
+        }
+    });
     let told = stream::unfold((told, task), |(mut told, task)| async move {
         let outcome = told.recv().await?;
         Some((
@@ -107,9 +116,14 @@ pub(super) fn put(node: &Arc<Node>, parts: Streaming<v1::PutBaseRequest>) -> Put
     told.boxed()
 }
 
-async fn take(node: Arc<Node>, mut parts: Streaming<v1::PutBaseRequest>, answers: mpsc::Sender<Outcome>) {
+async fn take(
+    node: Arc<Node>,
+    first: NextPart,
+    mut parts: Streaming<v1::PutBaseRequest>,
+    answers: mpsc::Sender<Outcome>,
+) {
     let taken = async {
-        let started = begin(&node, next_part(&mut parts).await?).await?;
+        let started = begin(&node, first?).await?;
         let Some(mut incoming) = started else {
             return Ok(());
         };
@@ -149,9 +163,7 @@ async fn take(node: Arc<Node>, mut parts: Streaming<v1::PutBaseRequest>, answers
     drop(answers.send(outcome).await);
 }
 
-async fn next_part(
-    parts: &mut Streaming<v1::PutBaseRequest>,
-) -> Result<Option<v1::put_base_request::Part>, v1::Refusal> {
+pub(super) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> NextPart {
     match parts.message().await {
         Ok(message) => Ok(message.and_then(|m| m.part)),
         Err(status) => Err(refusal(Reason::Invalid, status.message())),

@@ -1,16 +1,16 @@
 //! `redoubt.v1.Cluster`: identity, bootstrap, status.
 
-use super::answer::{invalid, not_proposed, refusal};
+use super::answer::{invalid, refusal};
 use super::cells::Cells;
 use super::gate::is_open_to_all;
-use super::journal::{check, describe};
+use super::journal::{check, describe, meant};
 use super::replicas::ReplicaBoard;
-use crate::raft::{Change, Changing, MEMBERS_MAX, Node, Standing};
-use crate::segment::{ClusterMembershipSeed, DiskTally, SeedMember};
+use crate::catalog::{member_to, seed_from};
+use crate::raft::{Node, Standing};
+use crate::segment::DiskTally;
 use crate::verify::{Found, live};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use redoubt_proto::v1::cluster_server::Cluster;
-use redoubt_proto::{InvalidField, cluster_id, node_id, replid, v1};
+use redoubt_proto::{cluster_id, node_id, replid, v1};
 use redoubt_types::Offset;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,14 +86,9 @@ impl ClusterService {
         }
     }
 
-    fn identity(&self) -> v1::IdentifyResponse {
+    pub(super) fn identity(&self) -> v1::IdentifyResponse {
         let identity = self.node.identity();
         let seed = identity.cluster.as_ref();
-        let member = |m: &SeedMember| v1::Member {
-            node_id: m.node.get(),
-            name: m.name.clone(),
-            address: m.address.clone(),
-        };
         v1::IdentifyResponse {
             node_id: identity.node.get(),
             name: identity.name.clone(),
@@ -105,51 +100,10 @@ impl ClusterService {
                 .filter(|s| !s.members.is_empty())
                 .map(|s| s.replid.to_string()),
             members: seed
-                .map(|s| s.members.iter().map(member).collect())
+                .map(|s| s.members.iter().map(member_to).collect())
                 .unwrap_or_default(),
         }
     }
-}
-
-impl ClusterService {
-    /// Goes on with a change of members, if `cluster` is meant.
-    async fn change(
-        &self,
-        cluster: &str,
-        change: Result<Change, InvalidField>,
-    ) -> Result<Changing, v1::Refusal> {
-        let own = self
-            .node
-            .identity()
-            .cluster
-            .as_ref()
-            .map(|c| c.cluster.to_string());
-        if own.is_some_and(|own| own != cluster) {
-            let why = format!("this node is not of cluster {cluster}");
-            return Err(refusal(Reason::WrongCluster, why));
-        }
-        let changed = self.node.change_members(&change.map_err(invalid)?).await;
-        changed
-            .map_err(not_proposed)?
-            .map_err(|why| refusal(Reason::Invalid, why))
-    }
-}
-
-fn member(field: &'static str, member: Option<&v1::Member>) -> Result<SeedMember, InvalidField> {
-    seed_member(member.ok_or_else(|| InvalidField::new(field, "is missing"))?)
-}
-
-fn change_of(change: Option<&v1::change_member_request::Change>) -> Result<Change, InvalidField> {
-    use v1::change_member_request::Change as Wire;
-    Ok(match change {
-        Some(Wire::Add(new)) => Change::Add(seed_member(new)?),
-        Some(Wire::Remove(name)) => Change::Remove(name.clone()),
-        Some(Wire::Move(v1::MoveMember { name, at })) => Change::Move {
-            name: name.clone(),
-            at: member("move.at", at.as_ref())?,
-        },
-        None => return Err(InvalidField::new("change", "is missing")),
-    })
 }
 
 fn standing(s: Standing) -> v1::MemberStanding {
@@ -165,41 +119,11 @@ fn standing(s: Standing) -> v1::MemberStanding {
     }
 }
 
-fn seed_member(m: &v1::Member) -> Result<SeedMember, InvalidField> {
-    Ok(SeedMember {
-        node: node_id("members.node_id", m.node_id)?,
-        name: m.name.clone(),
-        address: m.address.clone(),
-    })
-}
-
-fn seed(request: &v1::BootstrapRequest) -> Result<ClusterMembershipSeed, InvalidField> {
-    if request.members.is_empty() || request.members.len() > MEMBERS_MAX {
-        let why = format!(
-            "lists {} nodes, 1 to {MEMBERS_MAX} are wanted",
-            request.members.len()
-        );
-        return Err(InvalidField::new("members", why));
-    }
-    if !request.members.is_sorted_by(|a, b| a.node_id < b.node_id) {
-        return Err(InvalidField::new(
-            "members",
-            "must be sorted by node id, without duplicates",
-        ));
-    }
-    let members = request.members.iter().map(seed_member);
-    Ok(ClusterMembershipSeed {
-        cluster: cluster_id("cluster_id", &request.cluster_id)?,
-        replid: replid("replid", &request.replid)?,
-        members: members.collect::<Result<_, InvalidField>>()?,
-    })
-}
-
-#[tonic::async_trait]
-impl Cluster for ClusterService {
-    type CheckStream = BoxStream<'static, Result<v1::CheckResponse, Status>>;
-
-    async fn check(&self, request: Request<v1::CheckRequest>) -> Result<Response<Self::CheckStream>, Status> {
+impl ClusterService {
+    pub(super) async fn check(
+        &self,
+        request: Request<v1::CheckRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<v1::CheckResponse, Status>>>, Status> {
         let r = request.into_inner();
         let alone = self.checking.clone().try_lock_owned();
         let refused = match (check(&self.node, "", &r.journal), alone) {
@@ -222,18 +146,11 @@ impl Cluster for ClusterService {
         Ok(Response::new(stream::iter([Ok(refused)]).boxed()))
     }
 
-    async fn identify(
-        &self,
-        _request: Request<v1::IdentifyRequest>,
-    ) -> Result<Response<v1::IdentifyResponse>, Status> {
-        Ok(Response::new(self.identity()))
-    }
-
-    async fn bootstrap(
+    pub(super) async fn bootstrap(
         &self,
         request: Request<v1::BootstrapRequest>,
     ) -> Result<Response<v1::BootstrapResponse>, Status> {
-        let refused = match seed(&request.into_inner()) {
+        let refused = match seed_from(&request.into_inner()) {
             Err(e) => Some(invalid(e)),
             Ok(seed) => self
                 .node
@@ -245,7 +162,10 @@ impl Cluster for ClusterService {
         Ok(Response::new(v1::BootstrapResponse { refused }))
     }
 
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+    pub(super) async fn join(
+        &self,
+        request: Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::JoinResponse>, Status> {
         let r = request.into_inner();
         let joined = async {
             let read = || {
@@ -263,43 +183,23 @@ impl Cluster for ClusterService {
         Ok(Response::new(v1::JoinResponse { refused }))
     }
 
-    async fn replace_member(
+    pub(super) async fn status(
         &self,
-        request: Request<v1::ReplaceMemberRequest>,
-    ) -> Result<Response<v1::ReplaceMemberResponse>, Status> {
-        use v1::replace_member_response::Outcome;
-        let r = request.into_inner();
-        let change = member("new", r.new.as_ref()).map(|new| Change::Replace { old: r.old, new });
-        let outcome = match self.change(&r.cluster_id, change).await {
-            Ok(Changing::Done) => Outcome::Done(true),
-            Ok(Changing::GoesOn(how_far)) => Outcome::GoesOn(how_far),
-            Err(refused) => Outcome::Refused(refused),
-        };
-        Ok(Response::new(v1::ReplaceMemberResponse {
-            outcome: Some(outcome),
-        }))
-    }
-
-    async fn change_member(
-        &self,
-        request: Request<v1::ChangeMemberRequest>,
-    ) -> Result<Response<v1::ChangeMemberResponse>, Status> {
-        use v1::change_member_response::Outcome;
-        let r = request.into_inner();
-        let outcome = match self.change(&r.cluster_id, change_of(r.change.as_ref())).await {
-            Ok(Changing::Done) => Outcome::Done(true),
-            Ok(Changing::GoesOn(how_far)) => Outcome::GoesOn(how_far),
-            Err(refused) => Outcome::Refused(refused),
-        };
-        Ok(Response::new(v1::ChangeMemberResponse {
-            outcome: Some(outcome),
-        }))
-    }
-
-    async fn status(
-        &self,
-        _request: Request<v1::StatusRequest>,
+        request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
+        if meant(&request.get_ref().journal) != self.node.journal().as_str() {
+            // This node has no copy of that journal.
+            return Ok(Response::new(v1::StatusResponse {
+                identity: Some(v1::IdentifyResponse {
+                    cluster_id: None,
+                    replid: None,
+                    members: Vec::new(),
+                    ..self.identity()
+                }),
+                role: "not bootstrapped".to_owned(),
+                ..Default::default()
+            }));
+        }
         // A node that lags, or has no leader, is to be seen as such, and soon.
         let confirmed = self.node.env().timeout(CONFIRM_WITHIN, self.node.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());

@@ -1,7 +1,9 @@
 //! Who may ask for what: by the certificate that a connection began with.
 //!
 //! Promises that without TLS everything goes on as ever, and that with it no request gets past here whose role does not cover it.
+//! The gate can't see which journal a request names, so the services ask [`Access`] about that.
 
+use super::journal::meant;
 use super::quota::{Peer, Quotas};
 use crate::raft::NodeConfig;
 use futures_util::future::{Either, Ready, ready};
@@ -9,10 +11,10 @@ use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Conn, Listener, Prepare, Prepared, host_of, is_loopback};
 use redoubt_security::limits::{Eviction, Lobby};
-use redoubt_security::{Caller, PacedLog, needed};
-use std::io;
+use redoubt_security::{Caller, PacedLog, Role, needed};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::{fmt, io};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -106,23 +108,83 @@ pub(super) struct Gated<S> {
     paced: PacedLog,
 }
 
-fn refusal<B>(request: &Request<B>, paced: &PacedLog) -> Option<Status> {
-    let Some(peer) = request.extensions().get::<Arc<Peer>>() else {
-        return Some(Status::permission_denied("it is not known who asks"));
-    };
+/// Who makes a request, and the role that it needs.
+#[derive(Clone)]
+pub(super) struct Access {
+    peer: Arc<Peer>,
+    needed: Role,
+    paced: PacedLog,
+}
+
+fn unknown_caller() -> Status {
+    Status::permission_denied("it is not known who asks")
+}
+
+impl Access {
+    pub(super) fn of<T>(request: &tonic::Request<T>) -> Result<Access, Status> {
+        request.extensions().get().cloned().ok_or_else(unknown_caller)
+    }
+
+    /// Whether the caller has the role in `journal`.
+    pub(super) fn covers(&self, journal: &str) -> bool {
+        self.peer
+            .caller
+            .as_ref()
+            .is_none_or(|known| known.may_in(self.needed, journal))
+    }
+
+    /// Refuses unless the caller has the role in the journal that a request's field names.
+    pub(super) fn to_journal(&self, journal: &str) -> Result<(), Status> {
+        let (needed, journal) = (self.needed, meant(journal));
+        self.demand(
+            |known| known.may_in(needed, journal),
+            format_args!("the request needs the role {needed} of {journal:.64}"),
+        )
+    }
+
+    /// Refuses unless the caller's role is not limited to some journals.
+    pub(super) fn to_all(&self) -> Result<(), Status> {
+        let needed = self.needed;
+        self.demand(
+            |known| known.may(needed),
+            format_args!("the request needs the role {needed} of all journals"),
+        )
+    }
+
+    /// Without TLS everybody may.
+    fn demand(&self, may: impl Fn(&Caller) -> bool, rule: fmt::Arguments<'_>) -> Result<(), Status> {
+        let Some(known) = self.peer.caller.as_ref().filter(|known| !may(known)) else {
+            return Ok(());
+        };
+        let why = format!("{known}; {rule}");
+        self.paced.warn(format!("refused: {why}"));
+        Err(Status::permission_denied(why))
+    }
+}
+
+fn admit<B>(request: &Request<B>, paced: &PacedLog) -> Result<Access, Status> {
+    let peer = request
+        .extensions()
+        .get::<Arc<Peer>>()
+        .ok_or_else(unknown_caller)?;
     let (path, needed) = (request.uri().path(), needed(request.uri().path()));
     let method = path.rsplit('/').next().unwrap_or_default();
-    // Without TLS everybody may.
-    if let Some(known) = peer.caller.as_ref().filter(|known| !known.may(needed)) {
-        let why = format!("{known}; {method} is for the role {needed}");
-        paced.warn(format!("refused: {why}"));
-        return Some(Status::permission_denied(why));
-    }
-    let (role, refusal) = peer.admit(method, needed).err()?;
+    let access = Access {
+        peer: peer.clone(),
+        needed,
+        paced: paced.clone(),
+    };
+    access.demand(
+        |known| known.may_in_some(needed),
+        format_args!("{method} is for the role {needed}"),
+    )?;
+    let Err((role, refusal)) = peer.admit(method, needed) else {
+        return Ok(access);
+    };
     let why = format!("the limit for the role {role} is reached: {refusal}");
     let host = host_of(&peer.address);
     paced.warn(format!("a connection from {host} was refused: {why}"));
-    Some(Status::resource_exhausted(why))
+    Err(Status::resource_exhausted(why))
 }
 
 impl<S, B> Service<Request<B>> for Gated<S>
@@ -137,10 +199,13 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        match refusal(&request, &self.paced) {
-            Some(refusal) => Either::Left(ready(Ok(refusal.into_http()))),
-            None => Either::Right(self.inner.call(request)),
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        match admit(&request, &self.paced) {
+            Err(refusal) => Either::Left(ready(Ok(refusal.into_http()))),
+            Ok(access) => {
+                request.extensions_mut().insert(access);
+                Either::Right(self.inner.call(request))
+            }
         }
     }
 }

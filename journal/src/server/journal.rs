@@ -6,18 +6,13 @@ use super::cells::Cells;
 use super::replicas::ReplicaBoard;
 use super::watching;
 use crate::append::{AppendEntry, Command, Session, Verdict};
-use crate::raft::{Node, ProposeError, Proposed};
+use crate::raft::{Node, ProposeError};
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use redoubt_proto::v1::journal_server::Journal;
-use redoubt_proto::{
-    InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, replid, run_id, v1,
-};
-use redoubt_types::limits::{APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_ACCEPTED};
-use redoubt_types::{Chain, Offset, WallTime};
+use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, run_id, v1};
+use redoubt_types::{JournalName, Offset, WallTime};
 use std::sync::Arc;
-use tokio::sync::mpsc;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 use v1::Reason;
 
 /// A name, bytes at most.
@@ -26,8 +21,6 @@ pub(super) const NAME_BYTES_MAX: usize = 128;
 const REPLICAS_MAX: usize = 1024;
 /// A replica's address, bytes at most: a host name, a port and brackets.
 pub(super) const ADDRESS_BYTES_MAX: usize = 300;
-/// The one journal there is.
-pub(crate) const JOURNAL: &str = "default";
 
 pub(super) struct JournalService {
     pub(super) node: Arc<Node>,
@@ -109,15 +102,34 @@ impl JournalService {
     }
 }
 
+/// The journal that a request's field names.
+pub(super) fn meant(journal: &str) -> &str {
+    if journal.is_empty() {
+        JournalName::DEFAULT
+    } else {
+        journal
+    }
+}
+
+/// Refuses what was meant for another cluster or journal.
 pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
-    if journal != JOURNAL {
-        return Err(refusal(
-            Reason::UnknownJournal,
-            format!("there is no journal {journal:?}, only {JOURNAL:?}"),
-        ));
+    let (journal, ours) = (meant(journal), node.journal().as_str());
+    if journal != ours {
+        let why = if !node.journal().is_default() {
+            format!("this stream is for the journal {ours:?}, not {journal:?}")
+        } else if node.state().catalog.journals().is_empty() {
+            format!("there is no journal {journal:?}, only {ours:?}")
+        } else {
+            format!("there is no journal {journal:?}: see redoubt journal list")
+        };
+        return Err(refusal(Reason::UnknownJournal, why));
     }
     let ours = node.identity().cluster.as_ref().map(|c| c.cluster.to_string());
     match ours {
+        None if !node.journal().is_default() => Err(refusal(
+            Reason::NotReady,
+            "this node is not a member of the journal yet",
+        )),
         None => Err(not_proposed(ProposeError::NotBootstrapped)),
         Some(ours) if !cluster.is_empty() && cluster != ours => {
             let message = format!("the request is for cluster {cluster:?}, this node is of {ours}");
@@ -183,29 +195,6 @@ fn report_of(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
     Ok(())
 }
 
-fn entry_of(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
-    let e = e.ok_or_else(|| InvalidField::new("entry", "is missing"))?;
-    if e.payload.len() > ENTRY_PAYLOAD_BYTES_ACCEPTED {
-        let why = format!(
-            "holds {} bytes, at most {ENTRY_PAYLOAD_BYTES_ACCEPTED} are taken",
-            e.payload.len()
-        );
-        return Err(InvalidField::new("entry.payload", why));
-    }
-    if e.start.checked_add(e.payload.len() as u64).is_none() {
-        return Err(InvalidField::new("entry.start", "ends beyond 2^64"));
-    }
-    Ok(AppendEntry {
-        epoch: epoch("entry.epoch", e.epoch)?,
-        replid: replid("entry.replid", &e.replid)?,
-        start: Offset::new(e.start),
-        chain: Chain::from_u64(e.chain),
-        payload_crc: e.payload_crc,
-        captured: WallTime::from_ms(e.captured_wall_ms),
-        payload: e.payload,
-    })
-}
-
 fn entry_to(a: AppendEntry) -> v1::Entry {
     v1::Entry {
         epoch: a.epoch.get(),
@@ -215,38 +204,6 @@ fn entry_to(a: AppendEntry) -> v1::Entry {
         payload: a.payload,
         payload_crc: a.payload_crc,
         captured_wall_ms: a.captured.ms(),
-    }
-}
-
-/// Proposes one append; the proposal's place in the log is settled when this returns.
-async fn propose(node: &Node, request: v1::AppendRequest) -> Result<Proposed, v1::Refusal> {
-    check(node, &request.cluster_id, &request.journal)?;
-    let entry = entry_of(request.entry).map_err(invalid)?;
-    node.propose(&Command::Append(entry)).await.map_err(not_proposed)
-}
-
-async fn answered(request_id: u64, proposed: Result<Proposed, v1::Refusal>) -> v1::AppendResponse {
-    use v1::append_response::Outcome;
-    let verdict = match proposed {
-        Ok(proposed) => proposed.verdict().await.map_err(not_proposed),
-        Err(refused) => Err(refused),
-    };
-    let admitted = |end: Offset, tail: Offset, duplicate| {
-        Outcome::Admitted(v1::Admitted {
-            end: end.get(),
-            duplicate,
-            tail: tail.get(),
-        })
-    };
-    let outcome = match verdict {
-        Ok(Verdict::Admitted { end, tail, .. }) => admitted(end, tail, false),
-        Ok(Verdict::Duplicate { end, tail }) => admitted(end, tail, true),
-        Ok(other) => Outcome::Refused(unexpected(&other)),
-        Err(refused) => Outcome::Refused(refused),
-    };
-    v1::AppendResponse {
-        request_id,
-        outcome: Some(outcome),
     }
 }
 
@@ -277,16 +234,9 @@ fn refusal_event(refused: v1::Refusal) -> Result<v1::TailResponse, Status> {
     })
 }
 
-#[tonic::async_trait]
-impl Journal for JournalService {
-    type AppendStream = BoxStream<'static, Result<v1::AppendResponse, Status>>;
-    type GetBaseStream = base::Got;
-    type PutBaseStream = base::Put;
-    type TailStream = BoxStream<'static, Result<v1::TailResponse, Status>>;
-    type WatchWriterStream = BoxStream<'static, Result<v1::WatchWriterResponse, Status>>;
-    type WatchEventsStream = BoxStream<'static, Result<v1::WatchEventsResponse, Status>>;
-
-    async fn describe(
+/// The methods of the service. Those whose requests are streams are in `appends.rs` and `base.rs`.
+impl JournalService {
+    pub(super) async fn describe(
         &self,
         request: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::DescribeResponse>, Status> {
@@ -310,7 +260,7 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn acquire_writer(
+    pub(super) async fn acquire_writer(
         &self,
         request: Request<v1::AcquireWriterRequest>,
     ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
@@ -324,7 +274,7 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn renew_writer(
+    pub(super) async fn renew_writer(
         &self,
         request: Request<v1::RenewWriterRequest>,
     ) -> Result<Response<v1::RenewWriterResponse>, Status> {
@@ -345,7 +295,7 @@ impl Journal for JournalService {
         Ok(Response::new(v1::RenewWriterResponse { refused }))
     }
 
-    async fn release_writer(
+    pub(super) async fn release_writer(
         &self,
         request: Request<v1::ReleaseWriterRequest>,
     ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
@@ -366,7 +316,7 @@ impl Journal for JournalService {
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))
     }
 
-    async fn record_session(
+    pub(super) async fn record_session(
         &self,
         request: Request<v1::RecordSessionRequest>,
     ) -> Result<Response<v1::RecordSessionResponse>, Status> {
@@ -377,7 +327,7 @@ impl Journal for JournalService {
         Ok(Response::new(v1::RecordSessionResponse { refused }))
     }
 
-    async fn record_lineage(
+    pub(super) async fn record_lineage(
         &self,
         request: Request<v1::RecordLineageRequest>,
     ) -> Result<Response<v1::RecordLineageResponse>, Status> {
@@ -388,39 +338,10 @@ impl Journal for JournalService {
         Ok(Response::new(v1::RecordLineageResponse { refused }))
     }
 
-    async fn append(
+    pub(super) async fn tail(
         &self,
-        request: Request<Streaming<v1::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
-        // Proposed by one task, in the order of the stream; answered in the same order as verdicts come. The
-        // bound between the two is also the bound on what one stream may have in flight.
-        let (tx, rx) = mpsc::channel(2 * APPEND_WINDOW_ENTRIES);
-        let node = self.node.clone();
-        let mut requests = request.into_inner();
-        let proposing = self.node.env().spawn(async move {
-            // What can't be decoded can't be answered by its id: it ends the stream, with its reason, behind the
-            // answers to all before it.
-            while let Some(request) = requests.message().await.transpose() {
-                let (broken, step) = match request {
-                    Ok(request) => (false, Ok((request.request_id, propose(&node, request).await))),
-                    Err(status) => (true, Err(status)),
-                };
-                if tx.send(step).await.is_err() || broken {
-                    return;
-                }
-            }
-        });
-        let answers = stream::unfold((rx, proposing), |(mut rx, proposing)| async move {
-            let answer = match rx.recv().await? {
-                Ok((request_id, proposed)) => Ok(answered(request_id, proposed).await),
-                Err(status) => Err(status),
-            };
-            Some((answer, (rx, proposing)))
-        });
-        Ok(Response::new(answers.boxed()))
-    }
-
-    async fn tail(&self, request: Request<v1::TailRequest>) -> Result<Response<Self::TailStream>, Status> {
+        request: Request<v1::TailRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<v1::TailResponse, Status>>>, Status> {
         let r = request.into_inner();
         if let Err(refused) = self.check(&r.cluster_id, &r.journal) {
             return Ok(Response::new(stream::iter([refusal_event(refused)]).boxed()));
@@ -463,10 +384,10 @@ impl Journal for JournalService {
         Ok(Response::new(stream::iter([Ok(start)]).chain(events).boxed()))
     }
 
-    async fn watch_writer(
+    pub(super) async fn watch_writer(
         &self,
         request: Request<v1::WatchWriterRequest>,
-    ) -> Result<Response<Self::WatchWriterStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<v1::WatchWriterResponse, Status>>>, Status> {
         let r = request.into_inner();
         Ok(Response::new(match self.check(&r.cluster_id, &r.journal) {
             Ok(()) => watching::writer(self.node.clone()),
@@ -477,10 +398,10 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn watch_events(
+    pub(super) async fn watch_events(
         &self,
         request: Request<v1::WatchEventsRequest>,
-    ) -> Result<Response<Self::WatchEventsStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<v1::WatchEventsResponse, Status>>>, Status> {
         let r = request.into_inner();
         Ok(Response::new(match self.check(&r.cluster_id, &r.journal) {
             Ok(()) => watching::events(self.node.clone(), r.behind, r.follow),
@@ -491,7 +412,7 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn report_cell(
+    pub(super) async fn report_cell(
         &self,
         request: Request<v1::ReportCellRequest>,
     ) -> Result<Response<v1::ReportCellResponse>, Status> {
@@ -509,7 +430,7 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn hand_over(
+    pub(super) async fn hand_over(
         &self,
         request: Request<v1::HandOverRequest>,
     ) -> Result<Response<v1::HandOverResponse>, Status> {
@@ -524,7 +445,7 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn report_replicas(
+    pub(super) async fn report_replicas(
         &self,
         request: Request<v1::ReportReplicasRequest>,
     ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
@@ -547,21 +468,14 @@ impl Journal for JournalService {
         Ok(Response::new(v1::ReportReplicasResponse { refused, differing }))
     }
 
-    async fn get_base(
+    pub(super) async fn get_base(
         &self,
         request: Request<v1::GetBaseRequest>,
-    ) -> Result<Response<Self::GetBaseStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<v1::GetBaseResponse, Status>>>, Status> {
         Ok(Response::new(base::get(self.node.clone(), request.into_inner())))
     }
 
-    async fn put_base(
-        &self,
-        request: Request<Streaming<v1::PutBaseRequest>>,
-    ) -> Result<Response<Self::PutBaseStream>, Status> {
-        Ok(Response::new(base::put(&self.node, request.into_inner())))
-    }
-
-    async fn commit_base(
+    pub(super) async fn commit_base(
         &self,
         request: Request<v1::CommitBaseRequest>,
     ) -> Result<Response<v1::CommitBaseResponse>, Status> {
@@ -569,7 +483,7 @@ impl Journal for JournalService {
         Ok(Response::new(v1::CommitBaseResponse { refused }))
     }
 
-    async fn offer_fold(
+    pub(super) async fn offer_fold(
         &self,
         request: Request<v1::OfferFoldRequest>,
     ) -> Result<Response<v1::OfferFoldResponse>, Status> {
@@ -583,14 +497,14 @@ impl Journal for JournalService {
         }))
     }
 
-    async fn list_bases(
+    pub(super) async fn list_bases(
         &self,
         request: Request<v1::ListBasesRequest>,
     ) -> Result<Response<v1::ListBasesResponse>, Status> {
         Ok(Response::new(base::list(&self.node, &request.into_inner()).await))
     }
 
-    async fn compact(
+    pub(super) async fn compact(
         &self,
         request: Request<v1::CompactRequest>,
     ) -> Result<Response<v1::CompactResponse>, Status> {

@@ -3,6 +3,7 @@
 //! A node is closed and opened again when its disk is to be repaired, and monitoring goes on: it is told of whichever life there is.
 
 use super::gate::is_open_to_all;
+use super::host::{CopyState, Host, Slot};
 use super::replicas::ReplicaBoard;
 use crate::raft::Node;
 use crate::segment::DiskTally;
@@ -10,9 +11,8 @@ use redoubt_metrics::{Page, Value};
 use redoubt_proto::ADOPTING;
 use redoubt_types::{Base, Offset};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// What a node can be; the first one is that of a node that is not open.
 const ROLES: [&str; 7] = [
@@ -27,73 +27,80 @@ const ROLES: [&str; 7] = [
 const CONDITIONS: [&str; 4] = ["well", "slow", "low", "full"];
 const FOLDS: [&str; 4] = ["idle", "wanted", "folding", "failed"];
 
-/// One life of a node.
-#[derive(Clone)]
-struct Life {
-    /// Not kept alive by who looks at it: it may have to be opened again.
-    node: Weak<Node>,
-    board: Arc<ReplicaBoard>,
-    /// What was counted in earlier ones.
-    earlier: DiskTally,
+/// The samples of all journals.
+pub(super) async fn page(host: Arc<Host>) -> Page {
+    let mut page = journal(&host.default).await;
+    let named = host.named();
+    page.gauge(
+        "named_journals",
+        "Named journals on this node",
+        named.len() as u64,
+    );
+    for slot in named {
+        page.merge(journal(&slot).await.of_journal(&slot.name));
+    }
+    page
 }
 
-/// The node's present life, if it is open.
-#[derive(Clone, Default)]
-pub(super) struct Present(Arc<Mutex<Option<Life>>>);
-
-impl Present {
-    fn set(&self, life: Option<Life>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = life;
+async fn journal(slot: &Slot) -> Page {
+    let mut page = Page::of("redoubt_journal");
+    let role = match &*slot.state.borrow() {
+        CopyState::Open(copy) => copy.node.role(),
+        CopyState::Failed(_) => "stopped",
+        _ => ROLES[0],
+    };
+    page.state(
+        "role",
+        "Which role the node has: that one is 1",
+        "role",
+        &ROLES,
+        role,
+    );
+    page.gauge("is_leader", "Whether the node leads", role == "leader");
+    let Ok(copy) = slot.open() else { return page };
+    let node = &copy.node;
+    page.gauge(
+        "is_open_to_all",
+        "Whether whoever reaches the node may read and write the journal, for want of TLS",
+        is_open_to_all(node.config()),
+    );
+    let tail = node.state().admission.position().tail;
+    stream(&mut page, node, role == "leader");
+    base(&mut page, node, tail);
+    if role == "leader" {
+        folds(&mut page, node, &copy.board);
     }
+    disk(&mut page, node, copy.earlier);
+    replicas(&mut page, node, &copy.board, tail);
+    quota(&mut page, node);
+    // One journal's slow disk must not hold up the page, so named journals report their last measurement.
+    let editlogs = match slot.name.is_default() {
+        true => node.editlogs_bytes().await.ok(),
+        false => Some(node.usage().editlogs_bytes),
+    };
+    page.gauge_if("editlogs_bytes", "Editlogs on this node's disk", editlogs);
+    let bases = node.bases_bytes();
+    page.gauge("bases_bytes", "Bases on this node's disk", bases);
+    page
+}
 
-    /// The node is open.
-    pub(super) fn begins(&self, node: &Arc<Node>, board: &Arc<ReplicaBoard>, earlier: DiskTally) {
-        self.set(Some(Life {
-            node: Arc::downgrade(node),
-            board: board.clone(),
-            earlier,
-        }));
-    }
-
-    /// It is to be closed.
-    pub(super) fn ends(&self) {
-        self.set(None);
-    }
-
-    /// What there is to tell now.
-    pub(super) async fn page(self) -> Page {
-        let mut page = Page::of("redoubt_journal");
-        let life = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let open = life.and_then(|life| Some((life.node.upgrade()?, life)));
-        let role = open.as_ref().map_or(ROLES[0], |(node, _)| node.role());
-        page.state(
-            "role",
-            "Which role the node has: that one is 1",
-            "role",
-            &ROLES,
-            role,
-        );
-        page.gauge("is_leader", "Whether the node leads", role == "leader");
-        let Some((node, life)) = open else { return page };
-        page.gauge(
-            "is_open_to_all",
-            "Whether whoever reaches the node may read and write the journal, for want of TLS",
-            is_open_to_all(node.config()),
-        );
-        let tail = node.state().admission.position().tail;
-        stream(&mut page, &node, role == "leader");
-        base(&mut page, &node, tail);
-        if role == "leader" {
-            folds(&mut page, &node, &life.board);
-        }
-        disk(&mut page, &node, life.earlier);
-        replicas(&mut page, &node, &life.board, tail);
-        let editlogs = editlogs_bytes(&node).await;
-        page.gauge_if("editlogs_bytes", "Editlogs on this node's disk", editlogs);
-        let bases = node.bases().bytes().await.ok();
-        page.gauge_if("bases_bytes", "Bases on this node's disk", bases);
-        page
-    }
+fn quota(page: &mut Page, node: &Node) {
+    let usage = *node.usage();
+    page.gauge_if(
+        "disk_quota_bytes",
+        "The journal's disk quota",
+        usage.quota.disk_bytes,
+    );
+    page.gauge_if(
+        "rate_quota_bytes",
+        "Bytes that the journal may append each second",
+        usage.quota.bytes_per_second,
+    );
+    page.counter(
+        "throttled_appends",
+        "Appends that waited for the rate quota",
+        usage.throttled,
+    );
 }
 
 fn stream(page: &mut Page, node: &Node, leads: bool) {
@@ -233,18 +240,4 @@ fn replicas(page: &mut Page, node: &Node, board: &ReplicaBoard, tail: Offset) {
         "From what a replica has acknowledged to this node's tail",
         samples,
     );
-}
-
-/// Asked on a thread of its own: a long log has many files, and a slow disk has elections to wait.
-async fn editlogs_bytes(node: &Arc<Node>) -> Option<u64> {
-    let (tell, told) = oneshot::channel();
-    let inner = node.clone();
-    let count = move || {
-        let bytes = inner.log_bytes();
-        drop(inner);
-        // Who asked may have left.
-        drop(tell.send(bytes));
-    };
-    node.env().spawn_thread("metrics", count).ok()?;
-    told.await.ok()?.ok()
 }

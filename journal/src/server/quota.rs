@@ -102,17 +102,17 @@ impl Peer {
         if matches!(*standing, Standing::Admitted { .. }) {
             return Ok(());
         }
-        let certified = self
-            .caller
-            .as_ref()
-            .and_then(|caller| caller.roles.iter().max().copied());
+        let certified = self.caller.as_ref().and_then(|caller| caller.all_roles().max());
         let role = certified.unwrap_or(needed);
         match self.quotas.of(role).admit(&self.address) {
             Ok(slot) => *standing = Standing::Admitted { _slot: slot },
             // Writers, nodes and admins begin with these, and without TLS they look like readers then. They are served in the lobby.
             Err(_)
                 if certified.is_none()
-                    && matches!(method, "Identify" | "Describe" | "Status" | "WatchWriter") => {}
+                    && matches!(
+                        method,
+                        "Identify" | "Describe" | "Status" | "WatchWriter" | "ListJournals"
+                    ) => {}
             Err(refusal) => return Err((role, refusal)),
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! What every gRPC server may be asked: whether it is well, and what it understands.
 
-use crate::raft::Node;
+use super::host::Host;
 use redoubt_env::Task;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,21 +14,20 @@ const JOURNAL: &str = "redoubt.v1.Journal";
 /// How often that is looked at, and how long a quorum may take to vouch.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// `grpc.health.v1.Health`: the node as such is well for as long as it answers, its journal while a quorum follows. Told for as long as the
+/// `grpc.health.v1.Health`: the node as such is well for as long as it answers, `default` while a quorum follows. Told for as long as the
 /// task is kept.
-pub(super) fn health(node: &Arc<Node>) -> (HealthServer<impl Health>, Task<()>) {
+pub(super) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) {
     let (reporter, health) = health_reporter();
-    let (env, node) = (node.env().clone(), Arc::downgrade(node));
-    let inner = env.clone();
+    let (env, host) = (&host.env, host.clone());
     let telling = env.spawn(async move {
-        while let Some(node) = node.upgrade() {
-            let status = match inner.timeout(EVERY, node.confirm()).await {
-                Ok(Ok(())) => ServingStatus::Serving,
+        loop {
+            let confirmed = async { host.default.open().ok()?.node.confirm().await.ok() };
+            let status = match host.env.timeout(EVERY, confirmed).await {
+                Ok(Some(())) => ServingStatus::Serving,
                 _ => ServingStatus::NotServing,
             };
-            drop(node);
             reporter.set_service_status(JOURNAL, status).await;
-            inner.sleep(EVERY).await;
+            host.env.sleep(EVERY).await;
         }
     });
     (health, telling)

@@ -355,7 +355,19 @@ fn no_interleaving_of_a_change_of_members_loses_what_was_committed() {
         changes: vec![Change::Add(member(2)), Change::Remove("n0".into())],
         ..replace()
     };
-    for (what, rules) in [("a replacement", replace()), ("two changes at once", two)] {
+    let outdated = Rules {
+        voters: 0b0011,
+        changes: vec![
+            Change::Align(vec![member(1), member(2)]),
+            Change::Align(vec![member(1)]),
+        ],
+        ..replace()
+    };
+    for (what, rules) in [
+        ("a replacement", replace()),
+        ("an alignment beside an outdated one", outdated),
+        ("two changes at once", two),
+    ] {
         let states = explore(&rules).unwrap_or_else(|lost| panic!("{what}: {lost}"));
         println!("{what}: {states} states");
         assert!(states > 1000, "{what}: {states} states");

@@ -39,6 +39,8 @@ pub enum Change {
         /// The new node.
         new: SeedMember,
     },
+    /// These nodes, which have joined, become the only members, and all of them vote.
+    Align(Vec<SeedMember>),
 }
 
 /// Who the members are.
@@ -176,7 +178,45 @@ pub(in super::super) fn next_step(
             }
         }
         Change::Replace { old, new } => replace(roll, old, new, is_gone),
+        Change::Align(wanted) => align(roll, wanted),
     }
+}
+
+/// Adds or replaces one voter at a time, and removes voters only when no more are to come.
+fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
+    if wanted.is_empty() {
+        return Err("no voter is named".to_owned());
+    }
+    let mut voters = roll.voters();
+    let unwanted = || {
+        roll.members
+            .iter()
+            .filter(|(id, _)| !wanted.iter().any(|m| m.node.get() == **id))
+    };
+    if let Some((learner, _)) = unwanted().find(|(id, _)| !voters.contains(id)) {
+        return Ok(Step::Forget(*learner));
+    }
+    for member in wanted {
+        let id = member.node.get();
+        match roll.members.get(&id) {
+            None => return Ok(Step::Learn(id, peer(member))),
+            Some(known) if known.address != member.address => return Ok(Step::Readdress(id, peer(member))),
+            Some(_) => {}
+        }
+    }
+    if let Some(new) = wanted.iter().find(|m| !voters.contains(&m.node.get())) {
+        // A sole voter needs a second one to hand its leadership to before it can go.
+        let old = unwanted()
+            .max_by_key(|(_, old)| old.name == new.name)
+            .filter(|_| voters.len() > 1);
+        return Ok(roll.vote(new.node.get(), old.map(|(id, _)| *id)));
+    }
+    if unwanted().next().is_none() {
+        return Ok(Step::Done);
+    }
+    // All at once: one by one, the dead ones might be left without a majority.
+    voters.retain(|id| wanted.iter().any(|m| m.node.get() == *id));
+    Ok(Step::Vote { voters, new: None })
 }
 
 fn add(roll: &Roll, new: &SeedMember) -> Result<Step, String> {
@@ -278,6 +318,39 @@ mod tests {
             voters: voters.iter().copied().collect(),
             new,
         })
+    }
+
+    #[test]
+    fn an_alignment_reaches_any_voters_from_any_members() {
+        let ids = |set: u64| {
+            (1..=4)
+                .filter(|id| set >> (id - 1) & 1 == 1)
+                .collect::<Vec<u64>>()
+        };
+        for (from, learners, to) in (0..4096)
+            .map(|n| (n & 15, n >> 4 & 15, n >> 8))
+            .filter(|(from, _, to)| from * to > 0)
+        {
+            let mut roll = roll(&[&ids(from)], &ids(learners));
+            let change = Change::Align(ids(to).into_iter().map(node).collect());
+            for _ in 0..10 {
+                match next(&roll, &change).unwrap() {
+                    Step::Learn(id, peer) => drop(roll.members.insert(id, peer)),
+                    Step::Forget(id) => drop(roll.members.remove(&id)),
+                    Step::Vote { voters, .. } => {
+                        let before = std::mem::replace(&mut roll.configs[0], voters.clone());
+                        assert!(!before.is_disjoint(&voters), "nobody could lead through it");
+                        roll.members
+                            .retain(|id, _| voters.contains(id) || !before.contains(id));
+                    }
+                    step => assert_eq!(step, Step::Done),
+                }
+            }
+            assert!(
+                roll.members.keys().eq(&ids(to)) && roll.voters().iter().eq(&ids(to)),
+                "{roll:?}"
+            );
+        }
     }
 
     #[test]

@@ -1,0 +1,132 @@
+//! The catalog: which named journals exist. It is part of the state that the log of `default` builds.
+//!
+//! A journal is created in two entries. `Create` makes every node format an empty copy, which mints an incarnation (H6). `Seed` then
+//! names those incarnations as the first voters. Only a journal's first `Seed` counts, so it never begins as two Raft groups.
+//!
+//! The catalog is a pure function of the log. A node's catalog may be out of date, and after a restart it may even go back. Numbers
+//! make that harmless: they are never reused, so a catalog can tell a deleted journal from one that it has not heard of yet.
+
+#[cfg(test)]
+mod tests;
+mod wire;
+
+pub(crate) use wire::{member_from, member_to, seed_from};
+
+use crate::segment::ClusterMembershipSeed;
+use redoubt_types::limits::JOURNALS_MAX;
+use redoubt_types::{JournalName, Quota};
+use std::collections::BTreeMap;
+
+/// The number of the journal `default`.
+pub const DEFAULT_NUMBER: u64 = 0;
+
+/// The directory, within a data directory, that holds the copies of named journals.
+pub const JOURNALS: &str = "journals";
+
+/// The name of a copy's directory: `NAME.NUMBER`.
+pub fn copy_dir(name: &JournalName, number: u64) -> String {
+    format!("{name}.{number}")
+}
+
+/// The inverse of [`copy_dir`].
+pub fn parse_copy_dir(dir: &str) -> Option<(JournalName, u64)> {
+    let (name, number) = dir.split_once('.')?;
+    let (name, number) = (JournalName::parse(name).ok()?, number.parse().ok()?);
+    (!name.is_default() && number != DEFAULT_NUMBER && copy_dir(&name, number) == dir)
+        .then_some((name, number))
+}
+
+/// A named journal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CatalogEntry {
+    /// Its name.
+    pub name: JournalName,
+    /// Its limits.
+    pub quota: Quota,
+    /// What its Raft group begins with.
+    pub seed: Option<ClusterMembershipSeed>,
+}
+
+/// A change of the catalog. All but the first name their journal by its number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CatalogChange {
+    /// Adds a journal, unless the name is taken or the catalog is full.
+    Create(JournalName, Quota),
+    /// Sets a journal's seed, unless it has one.
+    Seed(u64, ClusterMembershipSeed),
+    /// Replaces a journal's quota.
+    SetQuota(u64, Quota),
+    /// Removes a journal.
+    Delete(u64),
+}
+
+/// The named journals, by number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    journals: BTreeMap<u64, CatalogEntry>,
+    /// The highest number given out.
+    created: u64,
+    default_quota: Quota,
+}
+
+impl Catalog {
+    /// Applies the log's next change. Returns whether it took effect.
+    pub fn apply(&mut self, change: &CatalogChange) -> bool {
+        match change {
+            CatalogChange::Create(name, quota) => {
+                if self.number_of(name).is_some() || self.journals.len() >= JOURNALS_MAX {
+                    return false;
+                }
+                self.created += 1;
+                let entry = CatalogEntry {
+                    name: name.clone(),
+                    quota: *quota,
+                    seed: None,
+                };
+                self.journals.insert(self.created, entry);
+            }
+            CatalogChange::Seed(number, seed) => match self.journals.get_mut(number) {
+                Some(entry) if entry.seed.is_none() => entry.seed = Some(seed.clone()),
+                _ => return false,
+            },
+            CatalogChange::SetQuota(DEFAULT_NUMBER, quota) => self.default_quota = *quota,
+            CatalogChange::SetQuota(number, quota) => match self.journals.get_mut(number) {
+                Some(entry) => entry.quota = *quota,
+                None => return false,
+            },
+            CatalogChange::Delete(number) => return self.journals.remove(number).is_some(),
+        }
+        true
+    }
+
+    /// The named journals.
+    pub fn journals(&self) -> &BTreeMap<u64, CatalogEntry> {
+        &self.journals
+    }
+
+    /// The number of the journal `name`, if it exists.
+    pub fn number_of(&self, name: &JournalName) -> Option<u64> {
+        let named = self.journals.iter().find(|(_, entry)| entry.name == *name);
+        named
+            .map(|(number, _)| *number)
+            .or(name.is_default().then_some(DEFAULT_NUMBER))
+    }
+
+    /// A journal's quota, if the journal exists.
+    pub fn quota(&self, number: u64) -> Option<Quota> {
+        match number {
+            DEFAULT_NUMBER => Some(self.default_quota),
+            _ => self.journals.get(&number).map(|entry| entry.quota),
+        }
+    }
+
+    /// Whether the journal was created and then deleted. Nothing else allows a node to remove its copy.
+    pub fn is_deleted(&self, number: u64) -> bool {
+        (1..=self.created).contains(&number) && !self.journals.contains_key(&number)
+    }
+
+    /// Whether the catalog is as it began. Versions without a catalog can read a checkpoint only then.
+    pub fn is_unused(&self) -> bool {
+        *self == Catalog::default()
+    }
+}

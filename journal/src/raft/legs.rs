@@ -1,0 +1,224 @@
+//! Replicates a named journal over whichever connection suits its traffic.
+//!
+//! A connection for each journal would make open files grow with their number. One connection for all would let a journal that
+//! catches up, or whose follower's disk hangs, fill the window that the others need. So openraft's one long stream travels as a series
+//! of calls, called *legs*:
+//!
+//! ```text
+//! idle       renewals only          writes                    idle
+//! (no call)  [shared][shared][sha][dedicated............]     (no call)
+//! ```
+//!
+//! A leg on the shared connection ends before it has carried more than [`LIGHT_BYTES`]. A leg begins only once the previous one is
+//! answered in full, so requests and answers keep their order.
+
+use super::peers::Peers;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use prost::Message;
+use redoubt_env::Env;
+use redoubt_proto::v1::{RaftAppendRequest, RaftAppendResponse};
+use redoubt_types::BootTime;
+use redoubt_types::limits::{GRPC_CONNECTION_WINDOW_BYTES, JOURNALS_MAX, RPC_DEADLINE};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tonic::{Status, Streaming};
+
+/// Traffic is light if a [`PERIOD`] has no more bytes than this.
+const LIGHT_BYTES: usize = 32 * 1024;
+/// Also the time without a request after which a leg ends.
+const PERIOD: Duration = Duration::from_secs(3);
+/// The time without an answer after which a leg is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+// The shared connection has room for beats and votes even if every journal's leg is stuck.
+const _: () = assert!(JOURNALS_MAX * LIGHT_BYTES < GRPC_CONNECTION_WINDOW_BYTES as usize);
+
+/// Decides where a leg ends, and what kind comes next. Pure.
+struct Meter {
+    is_dedicated: bool,
+    since: BootTime,
+    bytes: usize,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    SameLeg,
+    NewLeg { is_heavy: bool },
+}
+
+impl Meter {
+    fn count(&mut self, bytes: usize, now: BootTime) -> Next {
+        self.bytes += bytes;
+        let (is_much, is_over) = (self.bytes > LIGHT_BYTES, now.since(self.since) >= PERIOD);
+        match self.is_dedicated {
+            false if is_much => return Next::NewLeg { is_heavy: !is_over },
+            true if is_over && !is_much => return Next::NewLeg { is_heavy: false },
+            true if is_over => (self.since, self.bytes) = (now, 0),
+            _ => {}
+        }
+        Next::SameLeg
+    }
+}
+
+/// The requests that no leg has carried yet.
+struct Remainder {
+    first: Option<RaftAppendRequest>,
+    later: BoxStream<'static, RaftAppendRequest>,
+    is_heavy: bool,
+}
+
+struct Legs<A> {
+    env: Env,
+    peers: Peers,
+    address: A,
+    /// Sent by the present leg when it ends. Dropped when there are no more requests.
+    remainder: oneshot::Receiver<Remainder>,
+    answers: Option<Streaming<RaftAppendResponse>>,
+}
+
+/// Sends `requests` to the peer that is at `address` by then, and yields its answers. An error is the last item.
+pub(super) fn in_legs(
+    env: Env,
+    peers: Peers,
+    address: impl Fn() -> String + Send,
+    requests: BoxStream<'static, RaftAppendRequest>,
+) -> impl Stream<Item = Result<RaftAppendResponse, Status>> + Send {
+    let (leave, remainder) = oneshot::channel();
+    drop(leave.send(Remainder {
+        first: None,
+        later: requests,
+        is_heavy: false,
+    }));
+    let legs = Legs {
+        env,
+        peers,
+        address,
+        remainder,
+        answers: None,
+    };
+    stream::try_unfold(Box::new(legs), |mut legs| async move {
+        Ok(legs.answer().await?.map(|answer| (answer, legs)))
+    })
+}
+
+impl<A: Fn() -> String> Legs<A> {
+    async fn answer(&mut self) -> Result<Option<RaftAppendResponse>, Status> {
+        let late = |elapsed: redoubt_env::Elapsed| Status::unavailable(elapsed.to_string());
+        loop {
+            if let Some(answers) = &mut self.answers {
+                match self
+                    .env
+                    .timeout(SILENCE_MAX, answers.message())
+                    .await
+                    .map_err(late)??
+                {
+                    Some(answer) => return Ok(Some(answer)),
+                    None => self.answers = None,
+                }
+            }
+            let Ok(Remainder {
+                mut first,
+                mut later,
+                is_heavy,
+            }) = self.remainder.try_recv()
+            else {
+                return Ok(None);
+            };
+            if first.is_none() {
+                first = later.next().await;
+            }
+            let Some(first) = first else { return Ok(None) };
+            let bytes = first.encoded_len();
+            let meter = Meter {
+                is_dedicated: is_heavy || bytes > LIGHT_BYTES,
+                since: self.env.now(),
+                bytes,
+            };
+            let mut peer = match meter.is_dedicated {
+                true => self.peers.dedicated(&(self.address)()),
+                false => self.peers.at(&(self.address)()),
+            };
+            let (leave, remainder) = oneshot::channel();
+            self.remainder = remainder;
+            let leg = Leg {
+                env: self.env.clone(),
+                meter,
+                later,
+                leave,
+            };
+            let call = peer.append_entries(
+                stream::iter([first])
+                    .chain(stream::unfold(leg, Leg::request))
+                    .fuse(),
+            );
+            self.answers = Some(
+                self.env
+                    .timeout(RPC_DEADLINE, call)
+                    .await
+                    .map_err(late)??
+                    .into_inner(),
+            );
+        }
+    }
+}
+
+/// The requests of one call.
+struct Leg {
+    env: Env,
+    meter: Meter,
+    later: BoxStream<'static, RaftAppendRequest>,
+    leave: oneshot::Sender<Remainder>,
+}
+
+impl Leg {
+    async fn request(mut self) -> Option<(RaftAppendRequest, Leg)> {
+        let next = tokio::select! {
+            biased; // openraft can't begin another stream while this one waits for its next request
+            () = self.leave.closed() => return None,
+            next = self.env.timeout(PERIOD, self.later.next()) => next,
+        };
+        let (first, is_heavy) = match next {
+            Ok(None) => return None,
+            Ok(Some(request)) => match self.meter.count(request.encoded_len(), self.env.now()) {
+                Next::SameLeg => return Some((request, self)),
+                Next::NewLeg { is_heavy } => (Some(request), is_heavy),
+            },
+            Err(_idle) => (None, false),
+        };
+        drop(self.leave.send(Remainder {
+            first,
+            later: self.later,
+            is_heavy,
+        }));
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How a leg ends that gets a request of `bytes` ten times a second, and how many it has carried by then.
+    fn end(is_dedicated: bool, bytes: usize) -> Option<(Next, u64)> {
+        let mut meter = Meter {
+            is_dedicated,
+            since: BootTime::default(),
+            bytes: 0,
+        };
+        let mut steps = (0..10_000).map(|n| {
+            (
+                meter.count(bytes, BootTime::new(Duration::from_millis(100 * n))),
+                n,
+            )
+        });
+        steps.find(|(next, _)| *next != Next::SameLeg)
+    }
+
+    #[test]
+    fn only_heavy_traffic_gets_and_keeps_a_connection() {
+        assert_eq!(end(false, 128), Some((Next::NewLeg { is_heavy: false }, 256)));
+        assert_eq!(end(false, 8192), Some((Next::NewLeg { is_heavy: true }, 4)));
+        assert_eq!(end(true, 8192), None);
+        assert_eq!(end(true, 128), Some((Next::NewLeg { is_heavy: false }, 30)));
+    }
+}

@@ -1,0 +1,75 @@
+//! The part of opening a journal that blocks on the disk.
+
+use super::config::{NodeConfig, NodeError, open_metadata};
+use super::peers::Peers;
+use crate::base::BaseStore;
+use crate::segment::{Metadata, Recovered, Storage};
+use redoubt_env::Env;
+use redoubt_types::JournalName;
+use std::sync::Arc;
+
+/// Which named journal a copy belongs to, and what it shares with the others.
+#[derive(Clone)]
+pub(crate) struct Named {
+    pub(crate) name: JournalName,
+    pub(crate) number: u64,
+    pub(crate) metadata: Arc<dyn Metadata>,
+    pub(crate) peers: Peers,
+}
+
+/// Everything that a node's copy of a journal is opened with.
+#[derive(Clone)]
+pub(crate) struct CopyConfig {
+    pub(crate) env: Env,
+    pub(crate) config: NodeConfig,
+    /// `None` for the journal `default`.
+    pub(crate) named: Option<Named>,
+}
+
+/// A copy's directory, locked and recovered.
+pub(crate) struct Directory {
+    pub(super) storage: Storage,
+    pub(super) recovered: Recovered,
+    pub(super) bases: BaseStore,
+}
+
+impl CopyConfig {
+    pub(crate) fn of_default(env: Env, config: NodeConfig) -> Self {
+        CopyConfig {
+            env,
+            config,
+            named: None,
+        }
+    }
+
+    pub(super) fn metadata(&self) -> Arc<dyn Metadata> {
+        self.named
+            .as_ref()
+            .map_or_else(|| open_metadata(&self.config), |named| named.metadata.clone())
+    }
+
+    /// Opens the directory, and formats it if it is empty. Blocks.
+    pub(crate) fn open_directory(&self) -> Result<Directory, NodeError> {
+        let CopyConfig { env, config, .. } = self;
+        let opened = Storage::open(env, &config.dir, &config.name, config.storage, self.metadata());
+        let (storage, recovered) = opened.inspect_err(|e| {
+            if e.is_for_want_of_room()
+                && let Err(e) = BaseStore::clear(env, &config.dir)
+            {
+                tracing::warn!("what is on its way of bases can't be removed: {e}");
+            }
+        })?;
+        if recovered.truncated_bytes > 0 {
+            tracing::warn!(
+                bytes = recovered.truncated_bytes,
+                "cut what a crash left unfinished at the log's end"
+            );
+        }
+        let bases = BaseStore::open(env, &config.dir).map_err(NodeError::Bases)?;
+        Ok(Directory {
+            storage,
+            recovered,
+            bases,
+        })
+    }
+}

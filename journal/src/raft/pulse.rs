@@ -1,0 +1,273 @@
+//! How a named journal's Raft group does without timers and heartbeats of its own.
+//!
+//! openraft's ticker is off. Instead each node sends each other node one *beat* for all the journals that it leads, and gets one *echo*
+//! for each:
+//!
+//! | what happens | what follows |
+//! |---|---|
+//! | the echo says that the follower is level | nothing: neither side wakes openraft |
+//! | the follower lags, or follows another leader | the leader sends a real heartbeat |
+//! | a follower hears no beat and no entries | its ticker goes on, and openraft holds an election |
+//! | the leader is to propose after a rest | it first sends a real heartbeat, without which openraft refuses |
+//!
+//! Beats decide only *when* an election happens. No commit, read or lease rests on them, so a wrong beat costs time and never data.
+
+mod placement;
+
+use super::condition::Condition;
+use super::node::{Node, Raft};
+use super::types::{LogId, TypeConfig, carried, log_id_from_disk, log_id_to_wire, vote_to_wire};
+use futures_util::FutureExt;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant, RaftMetrics};
+use placement::{Probation, preference};
+use redoubt_proto::v1;
+use redoubt_proto::v1::group_echo::Kind;
+use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
+use redoubt_types::{BaseName, BootTime, Offset, Quota};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+type Metrics = RaftMetrics<TypeConfig>;
+
+/// The silence after which the preferred follower stands for election. By then the others grant pre-votes.
+const PATIENCE: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
+/// How much longer each further follower waits. More than a beat, so that two rarely split the vote.
+const PATIENCE_STEP: Duration = Duration::from_millis(400);
+/// How old a quorum's last answer may be when the leader proposes. openraft refuses from [`ELECTION_TIMEOUT_MAX`] on.
+const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTBEAT_INTERVAL);
+/// How long a journal's upkeep goes on after the last change.
+const QUIET_AFTER: Duration = Duration::from_secs(3);
+/// Every how many beats the upkeep of a quiet journal runs all the same.
+const STIR_EVERY: u64 = 120;
+
+/// What a journal's upkeep depends on. Lease renewals change none of it.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Activity {
+    tail: Offset,
+    base: Option<BaseName>,
+    beginning: Offset,
+    membership: Option<LogId>,
+    quota: Quota,
+}
+
+/// What a copy remembers from beat to beat.
+#[derive(Debug, Default)]
+pub(super) struct Pulse {
+    beats: u64,
+    /// When this copy began to take part, or last led.
+    follows_since: Option<BootTime>,
+    /// The term whose leadership it has handed over. It sends no beat then, so an election follows if the successor fails.
+    pub(super) abdicated: Option<u64>,
+    committed_end: u64,
+    probation: Probation,
+    activity: Activity,
+    active_at: BootTime,
+}
+
+fn committed_end(metrics: &Metrics) -> u64 {
+    metrics.local_committed.map_or(0, |id| id.index + 1)
+}
+
+fn is_settled(metrics: &Metrics) -> bool {
+    let membership = &metrics.membership_config;
+    membership.membership().get_joint_config().len() == 1
+        && membership.log_id() == metrics.committed_membership_config.log_id()
+}
+
+impl Node {
+    pub(super) fn pulse(&self) -> MutexGuard<'_, Pulse> {
+        self.pulse.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sends_beats(&self, metrics: &Metrics) -> bool {
+        metrics.state.is_leader() && self.pulse().abdicated != Some(metrics.current_term)
+    }
+
+    /// Must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and beat.
+    pub(crate) fn beat(&self, mut send: impl FnMut(String, v1::GroupBeat)) {
+        let Ok(raft) = self.raft() else {
+            return self.set_quiet(true);
+        };
+        let (now, metrics) = (self.env().now(), raft.metrics());
+        let metrics = metrics.borrow_watched();
+        if self.sends_beats(&metrics) {
+            let mut pulse = self.pulse();
+            pulse.follows_since = Some(now);
+            // That of the previous beat: under load every follower lags by a moment.
+            let committed_end = std::mem::replace(&mut pulse.committed_end, committed_end(&metrics));
+            for (id, peer) in metrics
+                .membership_config
+                .nodes()
+                .filter(|(id, _)| **id != metrics.id)
+            {
+                let beat = v1::GroupBeat {
+                    number: self.number(),
+                    from_node: metrics.id,
+                    to_node: *id,
+                    term: metrics.current_term,
+                    committed_end,
+                    life: self.life,
+                };
+                send(self.address_of(*id, peer), beat);
+            }
+        }
+        let since = *self.pulse().follows_since.get_or_insert(now);
+        let silence = now.since(self.addresses.book().led_at().map_or(since, |at| at.max(since)));
+        let is_leaderless = silence >= PATIENCE && silence >= PATIENCE + PATIENCE_STEP * self.rank(&metrics);
+        raft.runtime_config().tick(is_leaderless);
+        self.set_quiet(self.is_idle(&metrics, now) && !is_leaderless);
+    }
+
+    /// How many followers should stand for election before this one.
+    fn rank(&self, metrics: &Metrics) -> u32 {
+        let voters = preference(metrics.membership_config.membership(), self.number());
+        let before = voters.iter().take_while(|id| **id != metrics.id);
+        before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
+    }
+
+    /// Answers a leader's beat.
+    pub(crate) fn echo(&self, beat: &v1::GroupBeat) -> v1::GroupEcho {
+        let Some(raft) = self
+            .raft()
+            .ok()
+            .filter(|_| self.identity().node.get() == beat.to_node)
+        else {
+            return v1::GroupEcho::default();
+        };
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let follows = (metrics.current_leader, metrics.current_term) == (Some(beat.from_node), beat.term);
+        if follows {
+            self.addresses.book().is_led(self.env().now(), beat.life);
+        }
+        let kind = match follows {
+            false => Kind::Astray,
+            true if committed_end(&metrics) < beat.committed_end => Kind::Behind,
+            true => Kind::Level,
+        };
+        v1::GroupEcho {
+            kind: kind as i32,
+            condition: self.condition().to_wire() as i32,
+        }
+    }
+
+    /// Takes a follower's echo.
+    pub(crate) fn echoed(&self, follower: u64, echo: v1::GroupEcho) {
+        let (now, kind, condition) = (
+            self.env().now(),
+            echo.kind(),
+            Condition::from_wire(echo.condition),
+        );
+        if matches!(kind, Kind::Behind | Kind::Level) {
+            self.conditions.board().note(follower, condition, now);
+        }
+        self.pulse()
+            .probation
+            .note(follower, kind == Kind::Level, condition, now);
+        if let (Kind::Astray | Kind::Behind, Ok(raft)) = (kind, self.raft()) {
+            let rouse = async {
+                raft.trigger().reset_backoff([follower]).await?;
+                raft.trigger().heartbeat().await
+            };
+            // A group whose queue is full must not delay the others' beats. The next echo tries again.
+            let _queued = tokio::task::unconstrained(rouse).now_or_never();
+        }
+    }
+
+    /// The denial of a pre-vote, if beats show that the group has a leader. openraft knows nothing of beats, and would let any node that
+    /// restarts depose the leader of an idle journal.
+    pub(super) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
+        self.named.as_ref()?;
+        let (now, metrics) = (self.env().now(), raft.metrics());
+        let metrics = metrics.borrow_watched();
+        let is_recent = |ago: Option<Duration>| ago.is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
+        let has_leader = if self.sends_beats(&metrics) {
+            let configs = metrics.membership_config.membership().get_joint_config();
+            carried(configs, |id| {
+                id == metrics.id || is_recent(self.conditions.board().heard(id, now))
+            })
+        } else {
+            is_recent(self.addresses.book().led_at().map(|at| now.since(at)))
+        };
+        has_leader.then(|| v1::RaftVoteResponse {
+            vote: Some(vote_to_wire(&metrics.vote)),
+            granted: false,
+            last: self
+                .last_log_id()
+                .map(|id| log_id_to_wire(&log_id_from_disk(&id))),
+            refused: None,
+        })
+    }
+
+    /// Lets openraft hear from a quorum, if this copy leads and has rested. Gives up soon; openraft then refuses the proposal.
+    pub(super) async fn wake(&self) {
+        let Some(raft) = self.named.as_ref().and_then(|_| self.raft().ok()) else {
+            return;
+        };
+        let has_rested = |metrics: &Metrics| {
+            let acknowledged = metrics
+                .last_quorum_acked
+                .map(|at| Instant::elapsed(&at.into_inner()));
+            metrics.state.is_leader()
+                && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)
+                && metrics.membership_config.voter_ids().any(|id| id != metrics.id)
+        };
+        let mut metrics = raft.metrics();
+        if !has_rested(&metrics.borrow_watched()) || raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        let woken =
+            async { while has_rested(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
+        let _in_time = self.env().timeout(HEARTBEAT_INTERVAL, woken).await;
+    }
+
+    /// The voter that should lead instead of this copy, if there is one.
+    pub(crate) fn better_leader(&self) -> Option<u64> {
+        let (now, metrics) = (self.env().now(), self.raft().ok()?.metrics());
+        let metrics = metrics.borrow_watched();
+        if !self.sends_beats(&metrics) || !is_settled(&metrics) {
+            return None;
+        }
+        let voters = preference(metrics.membership_config.membership(), self.number());
+        let mut preferred = voters.into_iter().take_while(|id| *id != metrics.id);
+        preferred.find(|id| self.pulse().probation.take_passed(*id, now))
+    }
+
+    /// Whether the journal's upkeep has nothing to do.
+    fn is_idle(&self, metrics: &Metrics, now: BootTime) -> bool {
+        let activity = {
+            let state = self.state();
+            Activity {
+                tail: state.admission.position().pending_end,
+                base: state.admission.base().map(|base| base.name),
+                beginning: state.beginning(),
+                membership: *metrics.membership_config.log_id(),
+                quota: self.usage().quota,
+            }
+        };
+        let is_well = is_settled(metrics)
+            && self.condition() == Condition::Well
+            && self.usage().admits_data().is_ok()
+            && !self.addresses.book().has_moved();
+        let mut pulse = self.pulse();
+        pulse.beats += 1;
+        if !is_well || pulse.activity != activity {
+            (pulse.activity, pulse.active_at) = (activity, now);
+        }
+        now.since(pulse.active_at) >= QUIET_AFTER && !(pulse.beats + self.number()).is_multiple_of(STIR_EVERY)
+    }
+
+    fn set_quiet(&self, is_quiet: bool) {
+        self.quiet
+            .send_if_modified(|was| std::mem::replace(was, is_quiet) != is_quiet);
+    }
+
+    /// Pauses a task of the upkeep: for `pause`, and then for as long as the journal is quiet. `default` never is.
+    pub(super) async fn rest(self: Arc<Self>, pause: Duration) {
+        let (env, mut quiet) = (self.env().clone(), self.quiet.subscribe());
+        drop(self);
+        env.sleep(pause).await;
+        drop(quiet.wait_for(|is_quiet| !is_quiet).await);
+    }
+}

@@ -1,0 +1,119 @@
+//! Which node should lead a named journal. Pure. All nodes compute the same preference, so leaders spread without a coordinator.
+
+use crate::raft::condition::Condition;
+use crate::raft::types::Membership;
+use redoubt_types::BootTime;
+use redoubt_types::limits::ELECTION_TIMEOUT_MAX;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a follower must be level before it is asked to lead.
+const PROBATION: Duration = Duration::from_secs(5);
+/// The same after its disk was slow or full, or after it was asked before: a leadership must not swing between two nodes.
+const LONG_PROBATION: Duration = Duration::from_secs(30);
+
+/// The voters, in the order in which they should lead the journal `number`. Second choices rotate too, so the other nodes share the
+/// journals of one that fails.
+pub(super) fn preference(membership: &Membership, number: u64) -> Vec<u64> {
+    let mut voters: Vec<u64> = membership.voter_ids().collect();
+    voters.sort_by_key(|id| membership.get_node(id).map(|peer| &peer.name));
+    let count = voters.len() as u64;
+    if count > 1 {
+        voters.rotate_left((number % count) as usize);
+        voters[1..].rotate_left((number / count % (count - 1)) as usize);
+    }
+    voters
+}
+
+/// From when each follower may be asked to lead.
+#[derive(Debug, Default)]
+pub(super) struct Probation(BTreeMap<u64, Follower>);
+
+#[derive(Debug)]
+struct Follower {
+    heard_at: BootTime,
+    passes_at: BootTime,
+}
+
+impl Follower {
+    fn is_silent(&self, now: BootTime) -> bool {
+        now.since(self.heard_at) >= ELECTION_TIMEOUT_MAX
+    }
+}
+
+impl Probation {
+    /// Notes a follower's echo.
+    pub(super) fn note(&mut self, id: u64, is_level: bool, condition: Condition, now: BootTime) {
+        let follower = self.0.entry(id).or_insert(Follower {
+            heard_at: now,
+            passes_at: now.plus(PROBATION),
+        });
+        if condition != Condition::Well {
+            follower.passes_at = now.plus(LONG_PROBATION);
+        } else if !is_level || follower.is_silent(now) {
+            follower.passes_at = follower.passes_at.max(now.plus(PROBATION));
+        }
+        follower.heard_at = now;
+    }
+
+    /// Whether the follower may be asked to lead now. If so, its next probation begins.
+    pub(super) fn take_passed(&mut self, id: u64, now: BootTime) -> bool {
+        match self.0.get_mut(&id) {
+            Some(follower) if follower.passes_at <= now && !follower.is_silent(now) => {
+                follower.passes_at = now.plus(LONG_PROBATION);
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Peer;
+
+    #[test]
+    fn first_and_second_choices_are_spread_evenly_by_name() {
+        let peer = |name: &str| Peer {
+            name: name.into(),
+            ..Peer::default()
+        };
+        let nodes = BTreeMap::from([
+            (9, peer("a")),
+            (1, peer("b")),
+            (5, peer("c")),
+            (7, peer("learner")),
+        ]);
+        let membership = Membership::new(vec![[1, 5, 9].into()], nodes).unwrap();
+        let orders: Vec<_> = (0..6).map(|number| preference(&membership, number)).collect();
+        assert_eq!(
+            orders,
+            [[9, 1, 5], [1, 5, 9], [5, 9, 1], [9, 5, 1], [1, 9, 5], [5, 1, 9]]
+        );
+    }
+
+    #[test]
+    fn a_follower_leads_only_after_it_was_well_for_a_while() {
+        // The first beat at which it passes, four to the second, with something else than a good echo at beats 8 to 12.
+        let passes = |echo: Option<(bool, Condition)>| {
+            let mut probation = Probation::default();
+            (0..1000).find(|beat| {
+                let now = BootTime::new(Duration::from_millis(250 * beat));
+                let echo = if (8..=12).contains(beat) {
+                    echo
+                } else {
+                    Some((true, Condition::Well))
+                };
+                if let Some((is_level, condition)) = echo {
+                    probation.note(1, is_level, condition, now);
+                }
+                probation.take_passed(1, now)
+            })
+        };
+        assert_eq!(passes(Some((true, Condition::Well))), Some(20));
+        assert_eq!(passes(Some((false, Condition::Well))), Some(12 + 20));
+        assert_eq!(passes(None), Some(13 + 20));
+        assert_eq!(passes(Some((true, Condition::Slow))), Some(12 + 120));
+    }
+}

@@ -1,0 +1,135 @@
+//! What a node answers its peers while it repairs a log.
+
+use super::{Others, fetched, lock};
+use crate::raft::addresses::Caller;
+use crate::raft::network::meant_for;
+use crate::raft::service::fetch_refused;
+use crate::segment::Salvage;
+use futures_util::stream::BoxStream;
+use redoubt_proto::v1;
+use redoubt_proto::v1::raft_server::Raft;
+use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
+use std::sync::{Arc, Mutex, Weak};
+use tonic::{Request, Response, Status, Streaming};
+
+/// What a node answers while its gaps are being closed.
+pub struct RepairService {
+    pub(super) caller: Caller,
+    pub(super) others: Arc<Mutex<Others>>,
+    /// Weak: a connection that outlives the repair must not keep the directory locked.
+    pub(super) salvage: Weak<Mutex<Salvage>>,
+}
+
+impl RepairService {
+    fn fetch(&self, request: &v1::RaftFetchRequest) -> Result<v1::RaftFetchResponse, String> {
+        let cluster = self.caller.cluster.to_string();
+        meant_for(request.envelope.as_ref(), &cluster, self.caller.me)?;
+        let salvage = self.salvage.upgrade().ok_or("the repair is over")?;
+        let salvage = salvage.try_lock().map_err(|_| "it is writing a patch")?;
+        let before = request.first.checked_sub(1).and_then(|i| salvage.log_id_at(i));
+        let records = salvage
+            .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
+            .map_err(|e| e.to_string())?;
+        // Its end says nothing while something is missing.
+        fetched(records, before, None, salvage.committed_end())
+    }
+
+    /// Who it is, and whom it knows: nodes that are all being repaired find each other by that.
+    fn met(&self, request: &v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
+        let to = request.envelope.as_ref().map_or(0, |e| e.to_node);
+        let meant = request.envelope.as_ref().map(|e| v1::RaftEnvelope {
+            to_node: if to == 0 { self.caller.me.get() } else { to },
+            ..e.clone()
+        });
+        meant_for(meant.as_ref(), &self.caller.cluster.to_string(), self.caller.me)?;
+        let others = lock(&self.others).clone().into_iter();
+        let members = others.map(|(node_id, other)| v1::Member {
+            node_id,
+            name: other.name,
+            address: other.address,
+        });
+        Ok(self.caller.answer(members.collect(), false))
+    }
+}
+
+/// The answer to everything else: as that of a node that is not there.
+fn not_now<T>() -> Result<Response<T>, Status> {
+    Err(Status::unavailable("this node is repairing its log"))
+}
+
+#[tonic::async_trait]
+impl Raft for RepairService {
+    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
+
+    async fn append_entries(
+        &self,
+        _: Request<Streaming<v1::RaftAppendRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        not_now()
+    }
+
+    async fn vote(&self, _: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        not_now()
+    }
+
+    async fn pre_vote(
+        &self,
+        _: Request<v1::RaftVoteRequest>,
+    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        not_now()
+    }
+
+    async fn transfer_leader(
+        &self,
+        _: Request<v1::RaftTransferRequest>,
+    ) -> Result<Response<v1::RaftTransferResponse>, Status> {
+        not_now()
+    }
+
+    async fn read_index(
+        &self,
+        _: Request<v1::RaftReadIndexRequest>,
+    ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
+        not_now()
+    }
+
+    async fn current_vote(
+        &self,
+        _: Request<v1::RaftCurrentVoteRequest>,
+    ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
+        not_now()
+    }
+
+    async fn fetch_entries(
+        &self,
+        request: Request<v1::RaftFetchRequest>,
+    ) -> Result<Response<v1::RaftFetchResponse>, Status> {
+        let answer = self.fetch(request.get_ref());
+        Ok(Response::new(answer.unwrap_or_else(fetch_refused)))
+    }
+
+    async fn meet(
+        &self,
+        request: Request<v1::RaftMeetRequest>,
+    ) -> Result<Response<v1::RaftMeetResponse>, Status> {
+        let met = self.met(request.get_ref());
+        Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
+            refused: Some(why),
+            ..Default::default()
+        })))
+    }
+
+    async fn install_snapshot(
+        &self,
+        _: Request<v1::RaftSnapshotRequest>,
+    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
+        not_now()
+    }
+
+    async fn holds_base(
+        &self,
+        _: Request<v1::RaftHoldsBaseRequest>,
+    ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
+        not_now()
+    }
+}

@@ -1,0 +1,170 @@
+//! What a journal uses of its quota. The leader decides alone, by its own disk and clock: a quota only refuses or delays proposals.
+
+use super::config::ProposeError;
+use super::node::Node;
+use crate::workers;
+use redoubt_types::{BootTime, Quota};
+use std::io;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A journal that was idle may append this much of its rate at once.
+const BURST: Duration = Duration::from_millis(250);
+/// The pause between two measurements, as a multiple of how long one takes. A long log has thousands of files.
+const MEASURE_PAUSE_FACTOR: u32 = 50;
+/// The longest such pause.
+const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A journal's quota, and its use of it. Pure.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// The limits.
+    pub quota: Quota,
+    /// Appends that had to wait for the rate quota.
+    pub throttled: u64,
+    /// Editlogs on this node, as last measured.
+    pub editlogs_bytes: u64,
+    /// Editlogs and bases, as last measured.
+    measured_bytes: u64,
+    /// Proposed since the measurement began.
+    added_bytes: u64,
+    measure_at: BootTime,
+    /// When everything proposed so far would have been appended at the quota's rate.
+    paid_at: BootTime,
+}
+
+impl Usage {
+    /// Bytes of editlogs and bases on this node.
+    pub fn disk_bytes(&self) -> u64 {
+        self.measured_bytes + self.added_bytes
+    }
+
+    /// Refuses data at the disk quota. Leases and bases are never refused: a new base is what frees space.
+    pub(super) fn admits_data(&self) -> Result<(), ProposeError> {
+        match self.quota.disk_bytes {
+            Some(bytes) if self.disk_bytes() >= bytes => Err(ProposeError::OverQuota { bytes }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether half of what the quota leaves beside the newest base is used. The other half lasts while a compaction runs.
+    pub(super) fn is_short(&self, base_bytes: u64) -> bool {
+        self.quota
+            .disk_bytes
+            .is_some_and(|quota| self.disk_bytes() >= quota.midpoint(base_bytes))
+    }
+
+    /// How long the next append must wait.
+    fn delay(&self, now: BootTime) -> Duration {
+        self.paid_at.since(now).saturating_sub(BURST)
+    }
+
+    /// Counts an append.
+    pub(super) fn add(&mut self, bytes: u64, now: BootTime) {
+        self.added_bytes += bytes;
+        if let Some(rate) = self.quota.bytes_per_second {
+            let takes = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate.max(1));
+            self.paid_at = self.paid_at.max(now).plus(takes);
+        }
+    }
+}
+
+impl Node {
+    /// The journal's quota, and its use of it.
+    pub fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the rate quota allows another append.
+    pub(super) async fn throttle(&self) {
+        let delay = self.usage().delay(self.env().now());
+        if !delay.is_zero() {
+            self.usage().throttled += 1;
+            self.env().sleep(delay).await;
+        }
+    }
+
+    /// Measures what the journal takes of the disk, if that is due.
+    pub(super) async fn measure_disk(&self) -> io::Result<()> {
+        let (before, began) = (*self.usage(), self.env().now());
+        if began < before.measure_at {
+            return Ok(());
+        }
+        let editlogs = self.editlogs_bytes().await?;
+        let bytes = editlogs + self.bases_bytes();
+        let pause = self.env().now().since(began) * MEASURE_PAUSE_FACTOR;
+        let mut usage = self.usage();
+        (usage.editlogs_bytes, usage.measured_bytes) = (editlogs, bytes);
+        usage.added_bytes -= before.added_bytes;
+        usage.measure_at = began.plus(pause.min(MEASURE_PAUSE_MAX));
+        match usage.quota.disk_bytes {
+            Some(quota) if before.measured_bytes < quota && quota <= bytes => {
+                tracing::warn!(
+                    bytes,
+                    quota,
+                    "the disk quota is reached: writes wait for a compaction, or a higher quota"
+                );
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Bytes of the bases that this node holds whole.
+    pub fn bases_bytes(&self) -> u64 {
+        self.bases().held().borrow().iter().map(|base| base.bytes).sum()
+    }
+
+    /// As [`Node::log_bytes`], without blocking the runtime.
+    ///
+    /// # Errors
+    /// When the files can't be listed.
+    pub async fn editlogs_bytes(&self) -> io::Result<u64> {
+        let storage = self.storage.clone();
+        workers::run(self.env(), move || storage.bytes()).await?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn usage(disk_bytes: Option<u64>, bytes_per_second: Option<u64>) -> Usage {
+        Usage {
+            quota: Quota {
+                disk_bytes,
+                bytes_per_second,
+            },
+            ..Usage::default()
+        }
+    }
+
+    #[test]
+    fn a_writer_gets_its_rate_and_one_burst_however_long_it_was_idle() {
+        let mut usage = usage(None, Some(1000));
+        let began = BootTime::new(Duration::from_secs(3600));
+        let mut now = began;
+        for _ in 0..100 {
+            usage.add(100, now);
+            now = now.plus(usage.delay(now));
+        }
+        assert_eq!(now.since(began), Duration::from_secs(10) - BURST);
+    }
+
+    #[test]
+    fn space_is_short_before_data_is_refused() {
+        let mut usage = usage(Some(100), None);
+        for (bytes, is_short, admits) in [
+            (59, false, true),
+            (1, true, true),
+            (39, true, true),
+            (1, true, false),
+        ] {
+            usage.add(bytes, BootTime::default());
+            assert_eq!(
+                (usage.is_short(20), usage.admits_data().is_ok()),
+                (is_short, admits)
+            );
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A writer's stream of appends.
+
+use super::answer::{invalid, not_proposed};
+use super::journal::{check, unexpected};
+use crate::append::{AppendEntry, Command, Verdict};
+use crate::raft::{Node, Proposed};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use redoubt_proto::{InvalidField, epoch, replid, v1};
+use redoubt_types::limits::{APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_ACCEPTED};
+use redoubt_types::{Chain, Offset, WallTime};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// Answers each request once, in order.
+pub(super) fn answer(
+    node: Arc<Node>,
+    mut requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + Unpin + 'static,
+) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
+    // Proposed by one task, in the order of the stream; answered in the same order as verdicts come. The
+    // bound between the two is also the bound on what one stream may have in flight.
+    let (tx, rx) = mpsc::channel(2 * APPEND_WINDOW_ENTRIES);
+    let proposing = node.env().clone().spawn(async move {
+        // What can't be decoded can't be answered by its id: it ends the stream, with its reason, behind the
+        // answers to all before it.
+        while let Some(request) = requests.next().await {
+            let (broken, step) = match request {
+                Ok(request) => (false, Ok((request.request_id, propose(&node, request).await))),
+                Err(status) => (true, Err(status)),
+            };
+            if tx.send(step).await.is_err() || broken {
+                return;
+            }
+        }
+    });
+    let answers = stream::unfold((rx, proposing), |(mut rx, proposing)| async move {
+        let answer = match rx.recv().await? {
+            Ok((request_id, proposed)) => Ok(answered(request_id, proposed).await),
+            Err(status) => Err(status),
+        };
+        Some((answer, (rx, proposing)))
+    });
+    answers.boxed()
+}
+
+fn entry_of(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
+    let e = e.ok_or_else(|| InvalidField::new("entry", "is missing"))?;
+    if e.payload.len() > ENTRY_PAYLOAD_BYTES_ACCEPTED {
+        let why = format!(
+            "holds {} bytes, at most {ENTRY_PAYLOAD_BYTES_ACCEPTED} are taken",
+            e.payload.len()
+        );
+        return Err(InvalidField::new("entry.payload", why));
+    }
+    if e.start.checked_add(e.payload.len() as u64).is_none() {
+        return Err(InvalidField::new("entry.start", "ends beyond 2^64"));
+    }
+    Ok(AppendEntry {
+        epoch: epoch("entry.epoch", e.epoch)?,
+        replid: replid("entry.replid", &e.replid)?,
+        start: Offset::new(e.start),
+        chain: Chain::from_u64(e.chain),
+        payload_crc: e.payload_crc,
+        captured: WallTime::from_ms(e.captured_wall_ms),
+        payload: e.payload,
+    })
+}
+
+/// Proposes one append; the proposal's place in the log is settled when this returns.
+async fn propose(node: &Node, request: v1::AppendRequest) -> Result<Proposed, v1::Refusal> {
+    check(node, &request.cluster_id, &request.journal)?;
+    let entry = entry_of(request.entry).map_err(invalid)?;
+    node.propose(&Command::Append(entry)).await.map_err(not_proposed)
+}
+
+async fn answered(request_id: u64, proposed: Result<Proposed, v1::Refusal>) -> v1::AppendResponse {
+    use v1::append_response::Outcome;
+    let verdict = match proposed {
+        Ok(proposed) => proposed.verdict().await.map_err(not_proposed),
+        Err(refused) => Err(refused),
+    };
+    let admitted = |end: Offset, tail: Offset, duplicate| {
+        Outcome::Admitted(v1::Admitted {
+            end: end.get(),
+            duplicate,
+            tail: tail.get(),
+        })
+    };
+    let outcome = match verdict {
+        Ok(Verdict::Admitted { end, tail, .. }) => admitted(end, tail, false),
+        Ok(Verdict::Duplicate { end, tail }) => admitted(end, tail, true),
+        Ok(other) => Outcome::Refused(unexpected(&other)),
+        Err(refused) => Outcome::Refused(refused),
+    };
+    v1::AppendResponse {
+        request_id,
+        outcome: Some(outcome),
+    }
+}

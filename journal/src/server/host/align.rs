@@ -1,0 +1,96 @@
+//! The leader of `default` carries a change of its voters over to the named journals, one after the other.
+//!
+//! Nothing is stored: each step follows from the latest survey, so the next leader goes on wherever this one stopped. Each journal's own
+//! leader takes the steps, under the rules of `raft/member.rs`. A request from an outdated survey therefore costs time and never data.
+
+use super::Host;
+use super::survey::{Alignment, Plan};
+use crate::raft::said;
+use redoubt_proto::v1::groups_client::GroupsClient;
+use redoubt_proto::v1::{AlignGroupRequest, AlignGroupResponse, JoinGroupRequest, RaftEnvelope};
+use redoubt_types::limits::RPC_DEADLINE;
+use std::convert::Infallible;
+use std::time::Duration;
+use tonic::Status;
+
+/// The pause between two steps.
+const STEP_EVERY: Duration = Duration::from_millis(25);
+/// How long a step may take. The journal's leader asks its members, dead ones among them.
+const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
+/// How long a journal may show no progress before the next one has its turn.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// The longest turn.
+const TURN_MAX: Duration = Duration::from_secs(60);
+
+/// Gives each unfinished journal a turn after every survey.
+pub(in crate::server) async fn run(host: &Host) -> Infallible {
+    let mut surveys = host.surveys.latest.subscribe();
+    loop {
+        drop(surveys.changed().await);
+        let Some(survey) = host.latest_survey() else {
+            continue;
+        };
+        let unfinished: Vec<u64> = survey.unfinished().map(|(number, _)| number).collect();
+        host.surveys
+            .notes
+            .send_modify(|notes| notes.retain(|number, _| unfinished.contains(number)));
+        for number in unfinished {
+            take_turn(host, number).await;
+        }
+    }
+}
+
+async fn take_turn(host: &Host, number: u64) {
+    let began = host.env.now();
+    let (mut last_note, mut progressed) = (String::new(), began);
+    while let Some(Plan::Align(alignment)) = host.latest_survey().map(|survey| survey.plan(number)) {
+        let note = match host
+            .env
+            .timeout(STEP_DEADLINE, step(host, number, alignment))
+            .await
+        {
+            Ok(Ok(answer)) if answer.done => return,
+            Ok(Ok(answer)) => answer.note,
+            Ok(Err(status)) => said(&status),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        let now = host.env.now();
+        if note != last_note {
+            host.surveys
+                .notes
+                .send_modify(|notes| drop(notes.insert(number, note.clone())));
+            (last_note, progressed) = (note, now);
+        }
+        if now.since(progressed) >= STUCK_AFTER || now.since(began) >= TURN_MAX {
+            return;
+        }
+        host.env.sleep(STEP_EVERY + now.since(progressed) / 4).await;
+    }
+}
+
+async fn step(host: &Host, number: u64, alignment: Alignment) -> Result<AlignGroupResponse, Status> {
+    let at = |address: &str| GroupsClient::new(host.peers.channel(address));
+    for (address, join) in alignment.joins {
+        let joined = at(&address)
+            .join_group(JoinGroupRequest {
+                number,
+                join: Some(join),
+            })
+            .await?;
+        if let Some(why) = joined.into_inner().refused {
+            return Err(Status::unavailable(format!("{address}: {why}")));
+        }
+    }
+    let request = AlignGroupRequest {
+        envelope: Some(RaftEnvelope {
+            cluster_id: alignment.cluster_id,
+            from_node: 0,
+            to_node: alignment.leader.node_id,
+        }),
+        voters: alignment.voters,
+    };
+    Ok(at(&alignment.leader.address)
+        .align_group(request)
+        .await?
+        .into_inner())
+}

@@ -1,0 +1,65 @@
+//! One timer, and one heartbeat to each other node, for all named journals. `raft/pulse.rs` has the rules.
+
+use super::Host;
+use redoubt_env::Task;
+use redoubt_proto::v1::groups_client::GroupsClient;
+use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat};
+use redoubt_types::limits::{HEARTBEAT_INTERVAL, RPC_DEADLINE};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tracing::Instrument;
+
+/// Sends the beats, and moves leaders to their preferred nodes one at a time.
+pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
+    let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
+    let mut handover: Option<Task<()>> = None;
+    loop {
+        in_flight.retain(|_, task| !task.is_finished());
+        handover.take_if(|task| task.is_finished());
+        let mut beats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
+        for slot in host.named() {
+            let Ok(copy) = slot.open() else { continue };
+            copy.node
+                .beat(|address, beat| beats.entry(address).or_default().push(beat));
+            if handover.is_none()
+                && let Some(to) = copy.node.better_leader()
+            {
+                let moving = async move { copy.node.hand_over_to(to).await };
+                handover = Some(host.env.spawn(moving.instrument(slot.span.clone())));
+            }
+        }
+        for (address, groups) in beats {
+            let to = in_flight.entry(address.clone());
+            to.or_insert_with(|| host.env.spawn(send(host.clone(), address, groups)));
+        }
+        host.env.sleep(HEARTBEAT_INTERVAL).await;
+    }
+}
+
+async fn send(host: Arc<Host>, address: String, groups: Vec<GroupBeat>) {
+    let mut peer = GroupsClient::new(host.peers.channel(&address));
+    let call = peer.beat(BeatRequest {
+        groups: groups.clone(),
+    });
+    let Ok(Ok(answer)) = host.env.timeout(RPC_DEADLINE, call).await else {
+        return host.peers.reconnect(&address);
+    };
+    for (beat, echo) in groups.iter().zip(answer.into_inner().groups) {
+        if let Some(Ok(copy)) = host.numbered(beat.number).map(|slot| slot.open()) {
+            copy.node.echoed(beat.to_node, echo);
+        }
+    }
+}
+
+/// Answers another node's beat.
+pub(in crate::server) fn answer(host: &Host, request: &BeatRequest) -> BeatResponse {
+    let echo = |beat: &GroupBeat| Some(host.numbered(beat.number)?.open().ok()?.node.echo(beat));
+    BeatResponse {
+        groups: request
+            .groups
+            .iter()
+            .map(|beat| echo(beat).unwrap_or_default())
+            .collect(),
+    }
+}

@@ -1,0 +1,141 @@
+//! What requests find of one journal.
+
+use crate::raft::{Node, RaftService, RepairService};
+use crate::segment::{ClusterMembershipSeed, DiskTally};
+use crate::server::cells::Cells;
+use crate::server::cluster::ClusterService;
+use crate::server::journal::JournalService;
+use crate::server::replicas::ReplicaBoard;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use redoubt_types::JournalName;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tonic::Status;
+use tracing::Span;
+
+/// One journal's place in this process. It outlasts the closing and opening of the copy.
+pub(in crate::server) struct Slot {
+    pub(in crate::server) name: JournalName,
+    pub(in crate::server) number: u64,
+    /// Puts a named journal's name into log lines.
+    pub(in crate::server) span: Span,
+    pub(in crate::server) state: watch::Sender<CopyState>,
+    /// The Raft group that an empty copy was asked to join.
+    pub(in crate::server) invitation: watch::Sender<Option<ClusterMembershipSeed>>,
+    is_stopping: watch::Sender<bool>,
+}
+
+#[derive(Clone)]
+pub(in crate::server) enum CopyState {
+    Opening,
+    WaitingForRoom,
+    Repairing(Arc<RepairService>),
+    Open(Arc<OpenCopy>),
+    /// Final for this process.
+    Failed(String),
+}
+
+impl CopyState {
+    /// Why the copy does not serve.
+    pub(in crate::server) fn trouble(&self) -> &str {
+        match self {
+            CopyState::Opening => "this node is opening its log",
+            CopyState::WaitingForRoom => "this node waits for room on its disk",
+            CopyState::Repairing(_) => "this node is repairing its log",
+            CopyState::Open(_) => "",
+            CopyState::Failed(why) => why,
+        }
+    }
+}
+
+impl Slot {
+    pub(super) fn new(name: JournalName, number: u64) -> Arc<Slot> {
+        let span = match name.is_default() {
+            true => Span::none(),
+            // At this level no filter drops it.
+            false => tracing::error_span!(parent: None, "journal", %name),
+        };
+        Arc::new(Slot {
+            name,
+            number,
+            span,
+            state: watch::Sender::new(CopyState::Opening),
+            invitation: watch::Sender::default(),
+            is_stopping: watch::Sender::default(),
+        })
+    }
+
+    /// The copy, if it is open. Otherwise the caller hears what it would from a node that is down, and asks another.
+    pub(in crate::server) fn open(&self) -> Result<Arc<OpenCopy>, Status> {
+        match &*self.state.borrow() {
+            CopyState::Open(copy) => Ok(copy.clone()),
+            closed => Err(Status::unavailable(closed.trouble())),
+        }
+    }
+
+    /// Asks the journal's task to close the copy and end.
+    pub(in crate::server) fn stop(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    pub(super) async fn stopping(&self) {
+        drop(
+            self.is_stopping
+                .subscribe()
+                .wait_for(|is_stopping| *is_stopping)
+                .await,
+        );
+    }
+}
+
+/// An open copy and its services.
+pub(in crate::server) struct OpenCopy {
+    pub(in crate::server) node: Arc<Node>,
+    pub(in crate::server) journal: JournalService,
+    pub(in crate::server) cluster: ClusterService,
+    pub(in crate::server) raft: RaftService,
+    pub(in crate::server) board: Arc<ReplicaBoard>,
+    /// What was counted before this opening.
+    pub(in crate::server) earlier: DiskTally,
+    /// That of its slot.
+    pub(in crate::server) span: Span,
+    life: watch::Receiver<()>,
+}
+
+impl OpenCopy {
+    /// The copy counts as closed once the sender of `life` is dropped.
+    pub(super) fn new(node: Arc<Node>, earlier: DiskTally, life: watch::Receiver<()>) -> Self {
+        let (board, cells) = (Arc::new(ReplicaBoard::default()), Arc::new(Cells::default()));
+        OpenCopy {
+            journal: JournalService::new(node.clone(), board.clone(), cells.clone()),
+            cluster: ClusterService::new(node.clone(), board.clone(), cells, earlier),
+            raft: RaftService::new(node.clone()),
+            span: Span::current(),
+            node,
+            board,
+            earlier,
+            life,
+        }
+    }
+
+    /// Resolves when the copy is closed.
+    pub(in crate::server) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut life = self.life.clone();
+        async move { while life.changed().await.is_ok() {} }
+    }
+
+    /// Breaks `answers` off when the copy is closed. The connection stays, since other journals use it.
+    pub(in crate::server) fn while_open<T: Send + 'static>(
+        &self,
+        answers: BoxStream<'static, Result<T, Status>>,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        let life = self.life.clone();
+        // A stream that merely ended would pass for a complete one.
+        let last = std::iter::once_with(move || life.has_changed().err()).flatten();
+        let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
+        answers
+            .take_until(self.closed())
+            .chain(stream::iter(last))
+            .boxed()
+    }
+}

@@ -1,0 +1,169 @@
+//! The leader of `default` asks its voters for the state of their copies, and gives new journals their first voters.
+
+mod plan;
+
+pub(in crate::server) use plan::{Alignment, Plan, Survey};
+
+use super::Host;
+use crate::append::Command;
+use crate::catalog::CatalogChange;
+use crate::raft::Node;
+use crate::segment::{ClusterMembershipSeed, SeedMember};
+use crate::server::listing;
+use futures_util::future::join_all;
+use plan::Voter;
+use redoubt_proto::v1::catalog_client::CatalogClient;
+use redoubt_proto::v1::{ListJournalsRequest, ListJournalsResponse};
+use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, HEARTBEAT_INTERVAL};
+use redoubt_types::{BootTime, ClusterId, NodeId, ReplId};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tonic::Status;
+
+/// The pause between two surveys while all is in order.
+const SURVEY_EVERY: Duration = Duration::from_secs(5);
+/// How long a voter may take to answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// How long a new journal waits for the copy of a node that answers, once a majority has one.
+const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// What this node has found out as the leader of `default`.
+#[derive(Default)]
+pub(in crate::server) struct Surveys {
+    pub(super) latest: watch::Sender<Option<Arc<Survey>>>,
+    /// What each unfinished journal's leader last said of its change of members.
+    pub(super) notes: watch::Sender<BTreeMap<u64, String>>,
+    /// Held during a survey, so that an older one never replaces a newer one.
+    turn: Mutex<()>,
+}
+
+impl Host {
+    /// The journals of the node at `address`.
+    pub(in crate::server) async fn list_at(&self, address: &str) -> Result<ListJournalsResponse, Status> {
+        let mut peer =
+            CatalogClient::new(self.peers.channel(address)).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let answer = self
+            .env
+            .timeout(ANSWER_WITHIN, peer.list_journals(ListJournalsRequest::default()))
+            .await;
+        Ok(answer
+            .map_err(|e| Status::unavailable(e.to_string()))??
+            .into_inner())
+    }
+
+    /// Makes a survey. `None` unless a quorum confirms that this node leads `default`, and no change of its voters is under way.
+    pub(in crate::server) async fn survey(&self) -> Option<Arc<Survey>> {
+        let _turn = self.surveys.turn.lock().await;
+        let survey = async {
+            let node = self.default.open().ok()?.node.clone();
+            node.leads().ok()?;
+            node.confirm().await.ok()?;
+            let catalog = node.state().catalog.clone();
+            let asked = node
+                .settled_voters()?
+                .into_iter()
+                .map(|member| self.ask(&node, member));
+            Some(Arc::new(Survey {
+                catalog,
+                voters: join_all(asked).await,
+            }))
+        };
+        let survey = survey.await;
+        self.surveys.latest.send_replace(survey.clone());
+        survey
+    }
+
+    async fn ask(&self, node: &Node, member: SeedMember) -> Voter {
+        let is_me = node.identity().node == member.node;
+        let answer = match is_me {
+            true => Some(listing::of_this_node(self, node)),
+            false => self.list_at(&member.address).await.ok(),
+        };
+        // Another node may listen there by now (H6).
+        let answer = answer.filter(|a| a.node.as_ref().is_some_and(|n| n.node_id == member.node.get()));
+        let journals = answer.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
+        Voter { member, journals }
+    }
+
+    /// The latest survey, if this node still leads and the voters are still the same.
+    pub(in crate::server) fn latest_survey(&self) -> Option<Arc<Survey>> {
+        let (survey, copy) = (self.surveys.latest.borrow().clone()?, self.default.open().ok()?);
+        copy.node.leads().ok()?;
+        let voters = copy.node.settled_voters()?;
+        voters
+            .iter()
+            .eq(survey.voters.iter().map(|voter| &voter.member))
+            .then_some(survey)
+    }
+
+    /// What a journal's change of members is doing. `None` when it is done.
+    pub(in crate::server) fn members_note(&self, survey: &Survey, number: u64) -> Option<String> {
+        match survey.plan(number) {
+            Plan::Done => None,
+            Plan::Wait(why) => Some(why),
+            Plan::Align(_) => {
+                let note = self.surveys.notes.borrow().get(&number).cloned();
+                Some(note.unwrap_or_else(|| "it waits for its turn".to_owned()))
+            }
+        }
+    }
+}
+
+/// Surveys while there are named journals: often if one needs something, and otherwise rarely.
+pub(in crate::server) async fn run(host: &Host) -> Infallible {
+    let mut catalogs = host.catalog.subscribe();
+    let mut unseeded = BTreeMap::new();
+    loop {
+        drop(catalogs.wait_for(|catalog| !catalog.journals().is_empty()).await);
+        let mut due = host.env.now();
+        if let Some(survey) = host.survey().await {
+            seed(host, &survey, &mut unseeded).await;
+            if survey.unfinished().next().is_none() {
+                due = due.plus(SURVEY_EVERY);
+            }
+        }
+        loop {
+            host.env.sleep(HEARTBEAT_INTERVAL).await;
+            if host.env.now() >= due
+                || catalogs.has_changed().unwrap_or(true)
+                || host.latest_survey().is_none()
+            {
+                break;
+            }
+        }
+    }
+}
+
+/// Proposes first voters for each journal that lacks them. `since` remembers when a majority first had its copies.
+async fn seed(host: &Host, survey: &Survey, since: &mut BTreeMap<u64, BootTime>) {
+    let (env, now) = (&host.env, host.env.now());
+    let Ok(default) = host.default.open() else { return };
+    let earlier = std::mem::take(since);
+    let mut proposals = Vec::new();
+    for (number, _) in survey
+        .catalog
+        .journals()
+        .iter()
+        .filter(|(_, entry)| entry.seed.is_none())
+    {
+        let Some(members) = survey.first_voters(*number, || NodeId::new(env.random_nonzero())) else {
+            continue;
+        };
+        let began = earlier.get(number).copied().unwrap_or(now);
+        since.insert(*number, began);
+        if survey.straggler(*number).is_none() || now.since(began) >= STRAGGLER_PATIENCE {
+            let seed = ClusterMembershipSeed {
+                cluster: ClusterId::new(env.random_bytes()),
+                replid: ReplId::from_random(env.random_bytes()),
+                members,
+            };
+            let command = Command::Catalog(CatalogChange::Seed(*number, seed));
+            proposals.push(default.node.propose_if(|_| Ok::<_, Infallible>(command)));
+        }
+    }
+    // The next survey shows which of them failed.
+    join_all(proposals).await;
+}

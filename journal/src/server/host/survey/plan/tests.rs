@@ -1,0 +1,122 @@
+use super::*;
+use crate::catalog::CatalogChange;
+use crate::segment::ClusterMembershipSeed;
+use redoubt_proto::v1::{RaftMembership, raft_membership};
+use redoubt_types::{ClusterId, Quota, ReplId};
+
+/// What a node says of journal 1, whose members are the copies 11, 12 and 13 on the nodes 1, 2 and 3.
+#[derive(Clone, Copy)]
+enum Says {
+    Nothing,
+    NoCopy,
+    Empty(u64),
+    Member,
+}
+
+fn member(node: u64, id: u64) -> SeedMember {
+    SeedMember {
+        node: NodeId::new(id).unwrap(),
+        name: format!("n{node}"),
+        address: format!("h:{node}"),
+    }
+}
+
+fn survey(nodes: &[(u64, Says)]) -> Survey {
+    let members: Vec<_> = (1..=3).map(|node| member(node, 10 + node)).collect();
+    let joined = |node: u64| JournalCopy {
+        node_id: 10 + node,
+        cluster_id: Some("recovered".into()),
+        leader: Some(member_to(&members[2])),
+        membership: Some(RaftMembership {
+            configs: vec![raft_membership::Config {
+                voters: vec![11, 12, 13],
+            }],
+            nodes: members.iter().map(member_to).collect(),
+        }),
+        membership_committed: true,
+        term: 1,
+        ..Default::default()
+    };
+    let listed = |copy| {
+        BTreeMap::from([(
+            1,
+            ListedJournal {
+                copy: Some(copy),
+                ..Default::default()
+            },
+        )])
+    };
+    let voters = nodes.iter().map(|&(node, says)| Voter {
+        member: member(node, node),
+        journals: match says {
+            Says::Nothing => None,
+            Says::NoCopy => Some(BTreeMap::new()),
+            Says::Empty(node_id) => Some(listed(JournalCopy {
+                node_id,
+                ..Default::default()
+            })),
+            Says::Member => Some(listed(joined(node))),
+        },
+    });
+    let voters = voters.collect();
+    let seed = ClusterMembershipSeed {
+        cluster: ClusterId::new([1; 16]),
+        replid: ReplId::from_random([1; 20]),
+        members,
+    };
+    let mut catalog = Catalog::default();
+    catalog.apply(&CatalogChange::Create(
+        JournalName::parse("a").unwrap(),
+        Quota::default(),
+    ));
+    catalog.apply(&CatalogChange::Seed(1, seed));
+    Survey {
+        catalog: Arc::new(catalog),
+        voters,
+    }
+}
+
+fn plan(third: (u64, Says)) -> Plan {
+    survey(&[(1, Says::Member), (2, Says::Member), third]).plan(1)
+}
+
+#[test]
+fn a_silent_member_stays_and_a_new_node_is_waited_for() {
+    assert_eq!(plan((3, Says::Member)), Plan::Done);
+    assert_eq!(plan((3, Says::Nothing)), Plan::Done);
+    assert_eq!(plan((4, Says::Nothing)), Plan::Wait("n4 does not answer".into()));
+    assert_eq!(plan((3, Says::NoCopy)), Plan::Wait("n3 has no copy yet".into()));
+}
+
+#[test]
+fn h06_a_copy_that_was_made_again_joins_as_a_new_member() {
+    for node in [3, 4] {
+        let Plan::Align(step) = plan((node, Says::Empty(99))) else {
+            panic!("node {node}")
+        };
+        assert!(step.voters.iter().map(|m| m.node_id).eq([11, 12, 99]));
+        assert_eq!(step.leader.node_id, 13);
+        let [(address, join)] = &step.joins[..] else {
+            panic!("{step:?}")
+        };
+        assert_eq!((address, &*join.cluster_id), (&format!("h:{node}"), "recovered"));
+    }
+}
+
+#[test]
+fn a_new_journal_needs_a_majority_and_counts_the_absent() {
+    let first = |second| {
+        survey(&[(1, Says::Empty(9)), (2, second), (3, Says::Nothing)]).first_voters(1, || NodeId::new(7))
+    };
+    assert_eq!(first(Says::NoCopy), None);
+    assert_eq!(
+        first(Says::Empty(8)),
+        Some(vec![member(3, 7), member(2, 8), member(1, 9)])
+    );
+}
+
+#[test]
+fn the_last_node_that_has_a_journal_is_known() {
+    let survey = survey(&[(1, Says::Member), (4, Says::Empty(99))]);
+    assert!(survey.only_on("n1").is_some() && survey.only_on("n4").is_none());
+}

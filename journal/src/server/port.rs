@@ -1,0 +1,114 @@
+//! The node's one gRPC port.
+
+use super::channel::Incoming;
+use super::gate::{Door, Gate};
+use super::host::Host;
+use super::route::Router;
+use super::standard;
+use crate::raft::{NodeConfig, NodeError};
+use futures_util::stream::{self, Stream};
+use redoubt_env::Env;
+use redoubt_proto::v1::catalog_server::CatalogServer;
+use redoubt_proto::v1::cluster_server::ClusterServer;
+use redoubt_proto::v1::groups_server::GroupsServer;
+use redoubt_proto::v1::journal_server::JournalServer;
+use redoubt_proto::v1::raft_server::RaftServer;
+use redoubt_types::limits::{
+    GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES,
+};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::transport::Server;
+use tower::layer::util::{Identity, Stack};
+
+/// How long a connection may be silent before its other side is asked whether it is there.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// How long it may take to answer that: a program that was paused for a moment keeps its connections.
+const PING_DEADLINE: Duration = Duration::from_secs(20);
+/// Maximum concurrent calls on one connection. A proxy may make one for each Sentinel client, and its lease must not wait behind them.
+const CALLS_MAX: u32 = 8192;
+/// Pause before another attempt to accept, while none succeeds.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) async fn listen(env: &Env, config: &NodeConfig) -> Result<Door, NodeError> {
+    let address = config.address.clone();
+    let tls = config.tls.of_node(env).map_err(NodeError::Tls)?;
+    if let Some(tls) = tls.clone() {
+        config
+            .ports
+            .reloads
+            .add("the node port's certificates", move || tls.read_again());
+    }
+    let listener = env.net().listen(&address).await;
+    let listener = listener.map_err(|source| NodeError::Listen { address, source })?;
+    Ok(Door::new(env, config, listener, tls))
+}
+
+/// Connections as they come; all of them break when the sender of `life` is dropped.
+fn incoming(
+    env: &Env,
+    listener: Door,
+    life: watch::Receiver<()>,
+) -> impl Stream<Item = io::Result<Incoming>> + use<> {
+    stream::unfold(
+        (env.clone(), listener, life),
+        |(env, mut listener, life)| async move {
+            let mut failures: u32 = 0;
+            let conn = loop {
+                match listener.accept().await {
+                    Ok(accepted) => break accepted,
+                    // A peer that left before it was accepted costs nothing. What fails twice will fail again: most often no file is left,
+                    // and the connections that wait stay where they are.
+                    Err(error) => {
+                        failures = failures.saturating_add(1);
+                        if failures == 2 {
+                            tracing::warn!(%error, "no connection can be accepted");
+                        }
+                        if failures > 1 {
+                            env.sleep(ACCEPT_PAUSE).await;
+                        }
+                    }
+                }
+            };
+            Some((Ok(Incoming::new(&env, conn, life.clone())), (env, listener, life)))
+        },
+    )
+}
+
+fn server(env: &Env) -> Server<Stack<Gate, Identity>> {
+    Server::builder()
+        .http2_keepalive_interval(Some(SILENCE_MAX))
+        .http2_keepalive_timeout(Some(PING_DEADLINE))
+        .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
+        .max_frame_size(GRPC_FRAME_BYTES_MAX)
+        .max_concurrent_streams(CALLS_MAX)
+        // A leader cancels its question to one follower once another has answered. With many journals a slow node finds many such calls.
+        .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
+        .layer(Gate::new(env))
+}
+
+/// Serves all journals. Dropping the future breaks all connections.
+pub(super) async fn serve(
+    host: &Arc<Host>,
+    listener: Door,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let (_alive, life) = watch::channel(());
+    let router = Router(host.clone());
+    let (health, _telling) = standard::health(host);
+    let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    server(&host.env)
+        .add_service(health)
+        .add_service(standard::reflection()?)
+        .add_service(standard::older_reflection()?)
+        .add_service(JournalServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+        .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+        .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+        .add_service(CatalogServer::new(router.clone()))
+        .add_service(GroupsServer::new(router))
+        .serve_with_incoming(incoming(&host.env, listener, life))
+        .await?;
+    Ok(())
+}

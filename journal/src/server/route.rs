@@ -1,0 +1,38 @@
+//! The gRPC services of a process. They pass each request to its journal's copy, if the caller may use that journal.
+//!
+//! A wrong route can't mix journals: the copy checks the request's journal and cluster id again.
+
+mod catalog;
+mod cluster;
+mod groups;
+mod journal;
+mod members;
+mod raft;
+
+use super::gate::Access;
+use super::host::{Host, OpenCopy};
+use futures_util::stream::BoxStream;
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+type Answer<T> = Result<Response<T>, Status>;
+type Answers<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Implements every service of `redoubt.v1`.
+#[derive(Clone)]
+pub(super) struct Router(pub(super) Arc<Host>);
+
+impl Router {
+    /// The copy for a request that concerns one journal.
+    fn copy<T>(&self, request: &Request<T>, journal: fn(&T) -> &String) -> Result<Arc<OpenCopy>, Status> {
+        let journal = journal(request.get_ref());
+        Access::of(request)?.to_journal(journal)?;
+        self.0.called(journal).open()
+    }
+
+    /// The copy of `default`, for a request that concerns all journals.
+    fn default_copy<T>(&self, request: &Request<T>) -> Result<Arc<OpenCopy>, Status> {
+        Access::of(request)?.to_all()?;
+        self.0.default.open()
+    }
+}

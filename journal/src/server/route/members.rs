@@ -1,0 +1,74 @@
+//! A change of members, as its caller sees it: it begins with `default`, and is done when all journals have followed.
+
+use super::Router;
+use crate::raft::{Change, Changing, Node};
+use crate::segment::SeedMember;
+use crate::server::answer::{invalid, not_proposed, refusal};
+use redoubt_proto::InvalidField;
+use redoubt_proto::v1::{Reason, Refusal};
+
+impl Router {
+    /// Goes on with a change of members, if `cluster` is meant.
+    pub(super) async fn change(
+        &self,
+        default: &Node,
+        cluster: &str,
+        change: Result<Change, InvalidField>,
+    ) -> Result<Changing, Refusal> {
+        let own = default.identity().cluster.as_ref().map(|c| c.cluster.to_string());
+        if own.is_some_and(|own| own != cluster) {
+            return Err(refusal(
+                Reason::WrongCluster,
+                format!("this node is not of cluster {cluster}"),
+            ));
+        }
+        let change = change.map_err(invalid)?;
+        default.leads().map_err(not_proposed)?;
+        let (old, new) = match &change {
+            Change::Add(new) => (None, Some(new)),
+            Change::Replace { old, new } => (Some(old), Some(new)),
+            Change::Remove(old) => (Some(old), None),
+            Change::Move { .. } | Change::Align(_) => (None, None),
+        };
+        let catalog = default.state().catalog.clone();
+        if let Some(new) = new.filter(|_| !catalog.is_unused()) {
+            self.knows_catalogs(&new.name, &new.address).await?;
+        }
+        let has_named = !catalog.journals().is_empty();
+        if let Some(old) = old.filter(|_| has_named)
+            && let Some(survey) = self.0.survey().await
+            && let Some(journal) = survey.only_on(old)
+        {
+            return Ok(Changing::GoesOn(format!(
+                "only {old} has the journal {journal} so far"
+            )));
+        }
+        match default.change_members(&change).await.map_err(not_proposed)? {
+            Ok(Changing::Done) if has_named => Ok(self.progress(new).await),
+            changed => changed.map_err(|why| refusal(Reason::Invalid, why)),
+        }
+    }
+
+    /// How far the named journals have followed.
+    async fn progress(&self, new: Option<&SeedMember>) -> Changing {
+        let Some(survey) = self.0.survey().await else {
+            return Changing::GoesOn("the named journals are next".to_owned());
+        };
+        // Only its answer tells a new node from the one that had its name and address before.
+        if let Some(new) = new.filter(|new| !survey.has_heard(new.node)) {
+            return Changing::GoesOn(format!("{} does not answer", new.name));
+        }
+        let unfinished: Vec<_> = survey.unfinished().collect();
+        let Some((number, name)) = unfinished.first() else {
+            return Changing::Done;
+        };
+        let (all, note) = (
+            survey.catalog.journals().len() + 1,
+            self.0.members_note(&survey, *number).unwrap_or_default(),
+        );
+        Changing::GoesOn(format!(
+            "{} of {all} journals are done; {name}: {note}",
+            all - unfinished.len()
+        ))
+    }
+}

@@ -252,3 +252,47 @@ async fn a_stream_goes_on_after_an_outage_of_all_nodes() {
     assert!(!back.unwrap().duplicate);
     assert_eq!(fake.shared().bytes, written(4));
 }
+
+#[tokio::test]
+async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
+    let mut fake = Fake::cluster(3).await;
+    fake.change(|s| s.leader = Some(1));
+    let name = redoubt_types::JournalName::parse("orders").unwrap();
+    let client = fake.client().of_journal(&name);
+    let mut appender = client.appender(start());
+    run(&mut appender, 0, 5).await;
+    fake.nodes[1].faults().lacks_journal = Some(v1::Reason::UnknownJournal);
+    fake.nodes[2].faults().lacks_journal = Some(v1::Reason::NotBootstrapped);
+    fake.change(|s| s.leader = Some(0));
+    run(&mut appender, 5, 10).await;
+    assert_eq!(fake.shared().bytes, written(10));
+    // Each tail begins at another node.
+    for _ in 0..3 {
+        client
+            .tail(redoubt_types::Offset::ZERO, false)
+            .next()
+            .await
+            .unwrap();
+    }
+    // These nodes have no Catalog service, like those of an older version.
+    let listed = client.journals(Duration::ZERO).await.unwrap().journals;
+    assert!(
+        matches!(&listed[..], [only] if only.name.is_default()),
+        "{listed:?}"
+    );
+
+    fake.nodes[2].faults().lacks_journal = Some(v1::Reason::UnknownJournal);
+    fake.nodes[0].kill().await;
+    push(&mut appender, 10);
+    let ended = appender.next().await;
+    assert!(
+        matches!(
+            ended,
+            Err(AppendError::Refused {
+                reason: Reason::UnknownJournal,
+                ..
+            })
+        ),
+        "{ended:?}"
+    );
+}

@@ -44,6 +44,7 @@ mod hazards_rot;
 mod hazards_versions;
 mod hosts;
 mod hunt;
+mod journal_commands;
 mod journal_nodes_die;
 mod journals;
 mod large_writes;

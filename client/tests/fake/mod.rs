@@ -117,6 +117,8 @@ impl Shared {
 pub(crate) struct Faults {
     /// Refuses appends and writer operations with this reason.
     pub(crate) refuse: Option<v1::Reason>,
+    /// Refuses every request for the journal with this reason.
+    pub(crate) lacks_journal: Option<v1::Reason>,
     /// Takes everything and answers nothing.
     pub(crate) silent: bool,
     /// Answers appends this much later.

@@ -74,6 +74,9 @@ impl Service {
     }
 
     fn meant_for_us(&self, cluster: &str) -> Result<(), v1::Refusal> {
+        if let Some(reason) = self.faults().lacks_journal {
+            return Err(refusal(reason, "no copy"));
+        }
         match self.cluster() {
             None => Err(refusal(v1::Reason::NotBootstrapped, "empty")),
             Some(own) if !cluster.is_empty() && own != cluster => Err(refusal(

@@ -15,6 +15,13 @@ start events 'redoubt events'
 start_cell a
 logged events '"event":"serves"'
 has_fields events "$WORK/logs/events"
+run 'journal create'
+run 'journal quota'
+run 'journal list'
+is '[10737418240,20971520]' jq -c '.journals[] | select(.name == "orders") | [.disk_quota, .rate_quota]' "$OUT"
+has_fields journal "$OUT"
+run 'journal delete'
+says REDIS head -c 5 carts.rdb
 run 'redoubt status'
 is a jq -r .writer.name "$OUT"
 has_fields status "$OUT"

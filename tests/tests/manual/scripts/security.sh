@@ -26,6 +26,12 @@ eventually is OK client set key value
 eventually status_has 'all(.nodes[]; .error == null and (.is_open_to_all | not))'
 refused env -u REDOUBT_CONFIG redoubt status
 
+run '--journals orders'
+redoubt journal create orders
+reports=(--cluster-cert certs/reports@orders/cert.pem --cluster-key certs/reports@orders/key.pem)
+redoubt tail --journal orders "${reports[@]}"
+refused redoubt tail "${reports[@]}"
+
 # A running node presents its renewed certificate.
 before=$(openssl x509 -in certs/node-10.0.0.3/cert.pem)
 run 'redoubt certs certs --node 10.0.0.3'

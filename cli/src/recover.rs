@@ -13,7 +13,6 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
 use redoubt_journal::segment::{OpenError, Salvage};
-use redoubt_journal::verify::NamedCopy;
 use redoubt_types::{JournalName, NodeId};
 use serde::Serialize;
 use std::io::ErrorKind;
@@ -122,8 +121,13 @@ pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
         Err(_) if is_done => None,
         Err(why) => return Err(Failure::failed(why)),
     };
-    let catalog = NamedCopy::all_in(env, &asked.dirs[0]).map_err(|e| refused(&asked.dirs[0], &e.into()))?;
-    let catalog = catalog.into_iter().map(|copy| (copy.number, copy.name)).collect();
+    // The furthest directory may know of journals that the first never heard of.
+    let catalog = [0, best.unwrap_or_default()]
+        .into_iter()
+        .flat_map(|at| survivors[at].catalog.journals());
+    let catalog = catalog
+        .map(|(number, entry)| (*number, entry.name.clone()))
+        .collect();
     let paths = asked.dirs.iter().zip(&survivors);
     let mut view = View {
         directories: paths.map(|(path, s)| Directory::of(path, s)).collect(),

@@ -44,6 +44,7 @@ use super::checkpoint::Checkpoint;
 use super::types::{Membership, Peer, entry_from_disk, entry_to_disk, log_id};
 use crate::append::{Admission, Command, Position, Verdict};
 use crate::base::BaseStore;
+use crate::catalog::Catalog;
 use crate::segment::{
     ClusterMembershipSeed, Done, Execution, LogRecord, MapMetadata, Metadata, OpenError, Options, ReadError,
     Salvage, SeedMember, SledMetadata, Storage, Vote,
@@ -102,6 +103,8 @@ pub struct Survivor {
     pub lacks_base: Option<BaseName>,
     /// What of the log can't be read, a sentence each. All that is said here is of what stands before.
     pub damage: Vec<String>,
+    /// The named journals that this log records. Only the log of `default` has any.
+    pub catalog: Catalog,
 }
 
 /// Why a directory is not made a new cluster.
@@ -155,6 +158,7 @@ impl Survivor {
             members: members.collect(),
             lacks_base: base.filter(|base| !held.contains(base)).map(|base| base.name),
             damage: salvage.gaps().iter().map(|gap| gap.describe()).collect(),
+            catalog: replayed.catalog,
         })
     }
 
@@ -270,6 +274,7 @@ fn durable(submit: impl FnOnce(Done)) -> io::Result<()> {
 struct Replayed {
     end: LogEnd,
     admission: Admission,
+    catalog: Catalog,
     committed: Option<Position>,
     captured: Option<WallTime>,
     recent: Recent,
@@ -293,11 +298,13 @@ impl Replayed {
             });
         let mut next = beginning.as_ref().map_or(0, |b| b.applied.index + 1);
         let membership = beginning.as_ref().map(|b| b.membership.membership().clone());
+        let catalog = beginning.as_ref().map(|b| Catalog::clone(&b.catalog));
         let admission = beginning.map_or_else(Admission::new, |b| b.standing.into());
         let mut replayed = Replayed {
             end,
             captured: admission.base().map(|base| base.captured),
             admission,
+            catalog: catalog.unwrap_or_default(),
             committed: None,
             recent: Recent::default(),
             membership,
@@ -330,6 +337,9 @@ impl Replayed {
             EntryPayload::Membership(membership) => self.membership = Some(membership),
             EntryPayload::Normal(data) => {
                 let command = Command::decode(&data.0).map_err(|e| garbled(e.to_string()))?;
+                if let Command::Catalog(change) = &command {
+                    self.catalog.apply(change);
+                }
                 let before = self.admission.position();
                 let verdict = self.admission.apply(&command);
                 if let (Command::Append(append), Verdict::Admitted { .. }) = (&command, verdict) {

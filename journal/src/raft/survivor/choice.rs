@@ -60,6 +60,7 @@ mod tests {
             members: Vec::new(),
             lacks_base: None,
             damage: Vec::new(),
+            catalog: crate::catalog::Catalog::default(),
         }
     }
 

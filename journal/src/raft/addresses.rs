@@ -17,11 +17,15 @@
 //! Members that can't find a leader ask the others in the same way where everybody is. If all of them moved at once, none is where
 //! another looks for it: `--peers` says where to begin.
 
+mod book;
+
+pub(super) use book::Addresses;
+
 use super::config::ProposeError;
 use super::network::{envelope, said};
 use super::node::{Node, Raft};
 use super::peers::Peers;
-use super::types::{Membership, Peer, StoredMembership, TypeConfig};
+use super::types::{Peer, StoredMembership, TypeConfig};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, Precondition};
@@ -29,8 +33,8 @@ use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, ClusterId, NodeId};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::collections::BTreeSet;
+use std::sync::Weak;
 use std::time::Duration;
 
 /// How often a node looks whether it is known where it listens.
@@ -49,114 +53,6 @@ const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
 const SILENT_AFTER: Duration = Duration::from_millis(900);
 /// How long a meeting may take: the other side calls two addresses before it answers.
 const MEET_DEADLINE: Duration = RPC_DEADLINE.saturating_add(CALL_BACK_DEADLINE);
-/// Names of members that went, at most: who takes a member out twice is to hear that it is done.
-const GONE_MAX: usize = 64;
-
-/// Where the members are, shared by all connections to them.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Addresses(Arc<Mutex<Book>>);
-
-impl Addresses {
-    pub(super) fn book(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The book of addresses. Pure.
-#[derive(Debug, Default)]
-pub(super) struct Book {
-    /// The members, as the membership has them.
-    members: BTreeMap<u64, Peer>,
-    /// Where a member was met, if the membership has it elsewhere.
-    met: BTreeMap<u64, String>,
-    /// Names of those that were members before.
-    gone: VecDeque<String>,
-    /// When a leader last reached this node, and a random number of its process.
-    led: Option<(BootTime, u64)>,
-}
-
-impl Book {
-    /// The membership is this one by now. An address that is new in it is newer than where the member was met.
-    pub(super) fn follow(&mut self, membership: &Membership) {
-        let members: BTreeMap<u64, Peer> = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
-        if members == self.members {
-            return;
-        }
-        let before = std::mem::replace(&mut self.members, members);
-        for (id, old) in before {
-            match self.members.get(&id) {
-                Some(new) if new.address == old.address => {}
-                Some(_) => drop(self.met.remove(&id)),
-                None => {
-                    self.met.remove(&id);
-                    if self.gone.len() == GONE_MAX {
-                        self.gone.pop_front();
-                    }
-                    self.gone.push_back(old.name);
-                }
-            }
-        }
-    }
-
-    /// A leader has just reached this node.
-    pub(super) fn is_led(&mut self, now: BootTime, life: u64) {
-        self.led = Some((now, life));
-    }
-
-    /// When a leader last reached this node.
-    pub(super) fn led_at(&self) -> Option<BootTime> {
-        self.led.map(|(at, _)| at)
-    }
-
-    /// Whether a member is elsewhere than the membership says.
-    pub(super) fn has_moved(&self) -> bool {
-        self.met.keys().any(|id| self.members.contains_key(id))
-    }
-
-    /// Whether a leader reached this node lately.
-    pub(super) fn is_led_since(&self, now: BootTime) -> bool {
-        self.led.is_some_and(|(at, _)| now.since(at) < LOST_AFTER)
-    }
-
-    /// A member was met at `address`.
-    pub(super) fn meet(&mut self, id: u64, address: &str) {
-        if self.members.get(&id).is_some_and(|peer| peer.address == address) {
-            self.met.remove(&id);
-        } else {
-            self.met.insert(id, address.to_owned());
-        }
-    }
-
-    /// Where a member is; `otherwise` if nothing is known of it.
-    pub(super) fn of(&self, id: u64, otherwise: &str) -> String {
-        let known = || self.members.get(&id).map(|peer| &peer.address);
-        self.met
-            .get(&id)
-            .or_else(known)
-            .map_or_else(|| otherwise.to_owned(), String::clone)
-    }
-
-    /// Members that are elsewhere than the membership says.
-    fn moved(&self) -> BTreeMap<u64, Peer> {
-        let moved = self.met.iter().filter_map(|(id, address)| {
-            let name = self.members.get(id)?.name.clone();
-            Some((
-                *id,
-                Peer {
-                    name,
-                    address: address.clone(),
-                },
-            ))
-        });
-        moved.collect()
-    }
-
-    /// Whether a member of that name was taken out, as far as is remembered.
-    pub(super) fn is_gone(&self, name: &str) -> bool {
-        self.gone.iter().any(|gone| gone == name)
-    }
-}
-
 /// Who calls, and for which process.
 #[derive(Clone)]
 pub(super) struct Caller {
@@ -623,50 +519,5 @@ impl Node {
             }
         }
         Ok(answer)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn membership(nodes: &[(u64, &str, &str)]) -> Membership {
-        let peers = nodes.iter().map(|(id, name, address)| {
-            let peer = Peer {
-                name: (*name).to_owned(),
-                address: (*address).to_owned(),
-            };
-            (*id, peer)
-        });
-        let voters: BTreeSet<u64> = nodes.iter().map(|(id, ..)| *id).collect();
-        Membership::new(vec![voters], peers.collect::<BTreeMap<_, _>>()).unwrap()
-    }
-
-    #[test]
-    fn a_member_is_where_it_was_met_last_until_the_membership_says_something_new() {
-        let mut book = Book::default();
-        assert_eq!(book.of(2, "b:1"), "b:1", "nothing is known yet");
-        book.follow(&membership(&[(1, "a", "a:1"), (2, "b", "b:1")]));
-        book.meet(2, "b:2");
-        assert_eq!(book.of(2, "b:1"), "b:2");
-        assert_eq!(book.moved().into_values().next().unwrap().address, "b:2");
-        book.follow(&membership(&[(1, "a", "a:1"), (2, "b", "b:1")]));
-        assert_eq!(book.of(2, "b:1"), "b:2", "the same membership says nothing new");
-        book.follow(&membership(&[(1, "a", "a:1"), (2, "b", "b:3")]));
-        assert_eq!(book.of(2, "b:1"), "b:3");
-        assert!(book.moved().is_empty());
-        book.meet(2, "b:4");
-        book.meet(2, "b:3");
-        assert!(book.moved().is_empty(), "back where the membership has it");
-    }
-
-    #[test]
-    fn who_went_is_remembered_by_name() {
-        let mut book = Book::default();
-        book.follow(&membership(&[(1, "a", "a:1"), (2, "b", "b:1")]));
-        book.meet(2, "b:2");
-        book.follow(&membership(&[(1, "a", "a:1"), (3, "c", "c:1")]));
-        assert!(book.is_gone("b") && !book.is_gone("a") && !book.is_gone("c"));
-        assert!(book.moved().is_empty(), "who is no member did not move");
     }
 }

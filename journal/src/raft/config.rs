@@ -153,7 +153,12 @@ pub(super) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: ms(HEARTBEAT_INTERVAL),
-        election_timeout_min: ms(ELECTION_TIMEOUT_MIN),
+        // Without the ticker this is only the deadline of a vote.
+        election_timeout_min: if is_named {
+            ms(ELECTION_TIMEOUT_MAX) - 1
+        } else {
+            ms(ELECTION_TIMEOUT_MIN)
+        },
         election_timeout_max: ms(ELECTION_TIMEOUT_MAX),
         // See `pulse.rs`.
         enable_tick: !is_named,

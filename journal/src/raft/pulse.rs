@@ -7,16 +7,18 @@
 //! |---|---|
 //! | the echo says that the follower is level | nothing: neither side wakes openraft |
 //! | the follower lags, or follows another leader | the leader sends a real heartbeat |
-//! | a follower hears no beat and no entries | its ticker goes on, and openraft holds an election |
+//! | a follower hears no beat and no entries | it stands for election (`election.rs`) |
 //! | the leader is to propose after a rest | it first sends a real heartbeat, without which openraft refuses |
 //!
 //! Beats decide only *when* an election happens. No commit, read or lease rests on them, so a wrong beat costs time and never data.
 
+mod election;
 mod placement;
 
 use super::condition::Condition;
 use super::node::{Node, Raft};
 use super::types::{LogId, TypeConfig, carried, log_id_from_disk, log_id_to_wire, vote_to_wire};
+use election::{ElectionTimer, PATIENCE};
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, RaftMetrics};
@@ -30,10 +32,6 @@ use std::time::Duration;
 
 type Metrics = RaftMetrics<TypeConfig>;
 
-/// The silence after which the preferred follower stands for election. By then the others grant pre-votes.
-const PATIENCE: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
-/// How much longer each further follower waits. More than a beat, so that two rarely split the vote.
-const PATIENCE_STEP: Duration = Duration::from_millis(400);
 /// How old a quorum's last answer may be when the leader proposes. openraft refuses from [`ELECTION_TIMEOUT_MAX`] on.
 const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTBEAT_INTERVAL);
 /// How long a journal's upkeep goes on after the last change.
@@ -60,6 +58,7 @@ pub(super) struct Pulse {
     /// The term whose leadership it has handed over. It sends no beat then, so an election follows if the successor fails.
     pub(super) abdicated: Option<u64>,
     committed_end: u64,
+    election: Option<ElectionTimer>,
     probation: Probation,
     activity: Activity,
     active_at: BootTime,
@@ -75,6 +74,11 @@ fn is_settled(metrics: &Metrics) -> bool {
         && membership.log_id() == metrics.committed_membership_config.log_id()
 }
 
+/// Queues a trigger, unless the group's queue is full. That must not delay the other groups, and a later beat tries again.
+fn without_waiting(trigger: impl Future) {
+    tokio::task::unconstrained(trigger).now_or_never();
+}
+
 impl Node {
     pub(super) fn pulse(&self) -> MutexGuard<'_, Pulse> {
         self.pulse.lock().unwrap_or_else(PoisonError::into_inner)
@@ -84,8 +88,9 @@ impl Node {
         metrics.state.is_leader() && self.pulse().abdicated != Some(metrics.current_term)
     }
 
-    /// Must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and beat.
-    pub(crate) fn beat(&self, mut send: impl FnMut(String, v1::GroupBeat)) {
+    /// Must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and beat. If it
+    /// stands for election, it takes one of `elections_left`.
+    pub(crate) fn beat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
         let Ok(raft) = self.raft() else {
             return self.set_quiet(true);
         };
@@ -113,10 +118,23 @@ impl Node {
             }
         }
         let since = *self.pulse().follows_since.get_or_insert(now);
-        let silence = now.since(self.addresses.book().led_at().map_or(since, |at| at.max(since)));
-        let is_leaderless = silence >= PATIENCE && silence >= PATIENCE + PATIENCE_STEP * self.rank(&metrics);
-        raft.runtime_config().tick(is_leaderless);
+        let heard = self.addresses.book().led_at().map_or(since, |at| at.max(since));
+        let is_leaderless = now.since(heard) >= PATIENCE;
+        if !is_leaderless {
+            self.pulse().election = None;
+        } else if *elections_left > 0 && self.is_election_due(&metrics, heard, now) {
+            *elections_left -= 1;
+            without_waiting(raft.trigger().elect(true));
+        }
         self.set_quiet(self.is_idle(&metrics, now) && !is_leaderless);
+    }
+
+    fn is_election_due(&self, metrics: &Metrics, heard: BootTime, now: BootTime) -> bool {
+        let (mut pulse, term) = (self.pulse(), metrics.current_term);
+        let timer = pulse
+            .election
+            .get_or_insert_with(|| ElectionTimer::new(heard, self.rank(metrics), term));
+        timer.is_due(term, now, || self.env().random_nonzero())
     }
 
     /// How many followers should stand for election before this one.
@@ -166,12 +184,8 @@ impl Node {
             .probation
             .note(follower, kind == Kind::Level, condition, now);
         if let (Kind::Astray | Kind::Behind, Ok(raft)) = (kind, self.raft()) {
-            let rouse = async {
-                raft.trigger().reset_backoff([follower]).await?;
-                raft.trigger().heartbeat().await
-            };
-            // A group whose queue is full must not delay the others' beats. The next echo tries again.
-            let _queued = tokio::task::unconstrained(rouse).now_or_never();
+            without_waiting(raft.trigger().reset_backoff([follower]));
+            without_waiting(raft.trigger().heartbeat());
         }
     }
 

@@ -10,18 +10,28 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tracing::Instrument;
 
+/// Elections that a node starts at once. Their votes must all reach the disks before they time out.
+const ELECTIONS_PER_BEAT: usize = 20;
+
 /// Sends the beats, and moves leaders to their preferred nodes one at a time.
 pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
     let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
     let mut handover: Option<Task<()>> = None;
+    let mut first = 0;
     loop {
         in_flight.retain(|_, task| !task.is_finished());
         handover.take_if(|task| task.is_finished());
         let mut beats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
-        for slot in host.named() {
+        let mut elections_left = ELECTIONS_PER_BEAT;
+        let mut slots = host.named();
+        // Journals that can't elect must not always use up the elections of those behind them.
+        first = (first + ELECTIONS_PER_BEAT) % slots.len().max(1);
+        slots.rotate_left(first);
+        for slot in slots {
             let Ok(copy) = slot.open() else { continue };
-            copy.node
-                .beat(|address, beat| beats.entry(address).or_default().push(beat));
+            copy.node.beat(&mut elections_left, |address, beat| {
+                beats.entry(address).or_default().push(beat)
+            });
             if handover.is_none()
                 && let Some(to) = copy.node.better_leader()
             {

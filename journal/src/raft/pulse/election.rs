@@ -1,0 +1,72 @@
+//! When a copy that hears no leader stands for election. Pure.
+//!
+//! A failed node leaves many journals without a leader at once, and every vote costs two syncs. Repeating all those elections at a fixed
+//! pace could keep a busy disk too slow for any of them. So the first attempt goes by rank, and later ones spread out at random.
+
+use redoubt_types::BootTime;
+use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
+use std::time::Duration;
+
+/// The silence after which the preferred follower stands for election. By then the others grant pre-votes.
+pub(super) const PATIENCE: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
+/// How much longer each further follower waits. More than a beat, so that two rarely split the vote.
+const RANK_STEP: Duration = Duration::from_millis(400);
+/// How much each failed attempt widens the range of the next wait.
+const SPREAD_STEP: Duration = Duration::from_millis(750);
+const SPREAD_MAX: Duration = Duration::from_secs(3);
+
+/// The timer of one period without a leader.
+#[derive(Debug)]
+pub(super) struct ElectionTimer {
+    due: BootTime,
+    term: u64,
+    attempts: u32,
+}
+
+impl ElectionTimer {
+    /// For a copy that last heard a leader at `heard`, and has `rank` followers before it.
+    pub(super) fn new(heard: BootTime, rank: u32, term: u64) -> Self {
+        ElectionTimer {
+            due: heard.plus(PATIENCE + RANK_STEP * rank),
+            term,
+            attempts: 0,
+        }
+    }
+
+    /// Whether to stand now. A new `term` shows that an election is under way, which gets its time first.
+    pub(super) fn is_due(&mut self, term: u64, now: BootTime, random: impl FnOnce() -> u64) -> bool {
+        let is_under_way = std::mem::replace(&mut self.term, term) != term;
+        if !is_under_way && now < self.due {
+            return false;
+        }
+        self.attempts = self.attempts.saturating_add(1);
+        let spread_ms = SPREAD_STEP
+            .saturating_mul(self.attempts)
+            .min(SPREAD_MAX)
+            .as_millis() as u64;
+        self.due = now.plus(ELECTION_TIMEOUT_MAX + Duration::from_millis(random() % spread_ms));
+        !is_under_way
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The milliseconds at which a copy stands, if chance always picks the longest wait and another stands at `other_at`.
+    fn attempts(rank: u32, other_at: u64) -> Vec<u64> {
+        let mut timer = ElectionTimer::new(BootTime::default(), rank, 0);
+        let at = |ms| BootTime::new(Duration::from_millis(ms));
+        (0..16_000)
+            .step_by(50)
+            .filter(|ms| timer.is_due((*ms >= other_at).into(), at(*ms), || 8999))
+            .collect()
+    }
+
+    #[test]
+    fn attempts_go_by_rank_then_spread_out_and_yield_to_another_candidate() {
+        assert_eq!(attempts(0, u64::MAX), [1050, 2600, 4900, 7950, 11_750, 15_550]);
+        assert_eq!(attempts(1, u64::MAX)[0], 1450);
+        assert_eq!(attempts(1, 1200)[0], 2750);
+    }
+}

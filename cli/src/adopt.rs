@@ -3,7 +3,7 @@
 use crate::args::Running;
 use crate::failure::Failure;
 use crate::output;
-use redoubt_client::Client;
+use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
@@ -41,6 +41,7 @@ pub(crate) async fn run(
         }
     };
     let adopted = adopted.map_err(|e| match &e {
+        AdoptError::Journal(e @ ClientError::Refused { .. }) => Failure::unanswered("nothing was adopted", e),
         AdoptError::Journal(_) | AdoptError::Server(_) | AdoptError::NoMajority(_) => {
             Failure::unavailable(e.to_string())
         }

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 /// How long the nodes may take to answer one request.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// Journals that are created at the same time. Each takes a connection to every node.
-pub(crate) const CREATIONS_MAX: usize = 32;
+/// Journals that are created at the same time. Each holds an election, and many at once slow the journals that serve.
+pub(crate) const CREATIONS_MAX: usize = 8;
 
 /// Runs the subcommand.
 ///
@@ -121,7 +121,6 @@ async fn create_all(
     limits: Limits,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let until = env.now().plus(timeout);
     let before = &confirmed_list(nodes, timeout.clamp(RPC_DEADLINE, ASK_WAIT)).await?;
     let mut seen = BTreeSet::new();
     let creations = names
@@ -137,6 +136,7 @@ async fn create_all(
                     quota_shown(old.quota)
                 )));
             }
+            let until = env.now().plus(timeout);
             let (existed, cluster) =
                 create(env, nodes, name, limits.applied_to(Quota::default()), until).await?;
             let state = if existed { "exists already" } else { "is created" };

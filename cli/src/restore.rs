@@ -3,7 +3,7 @@
 use crate::args::{Export, Merge, Scratch};
 use crate::failure::Failure;
 use crate::{output, wall};
-use redoubt_client::Client;
+use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::sink::{Endpoint, Existing, Filter, GiveError, Given, Recipient};
@@ -123,6 +123,9 @@ fn restored(given: &Given) -> String {
 /// Why there is no such moment, with the times that are of use then.
 pub(crate) fn no_moment(error: &MomentError) -> Failure {
     match error {
+        MomentError::Journal(e @ ClientError::Refused { .. }) => {
+            Failure::unanswered("the journal can't be read", e)
+        }
         MomentError::Journal(_) => Failure::unavailable(error.to_string()),
         MomentError::BeforeAdoption { captured, .. } | MomentError::BeforeFirstWrite { captured, .. } => {
             Failure::failed(format!("{error} ({})", wall::shown(*captured)))

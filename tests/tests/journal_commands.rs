@@ -399,7 +399,9 @@ async fn all_journals_of_a_directory_are_verified_and_recovered() {
     shell
         .says("journal quota default --disk-quota none", 0, "no disk quota")
         .await;
-    shell.says("tail --journal x", 1, "no journal").await;
+    shell
+        .says(&format!("export {n1}.rdb --journal x"), 1, "no journal")
+        .await;
     nodes.kill("n2").await;
     let address = nodes.kill("n3").await;
 
@@ -425,7 +427,7 @@ async fn all_journals_of_a_directory_are_verified_and_recovered() {
         .says(
             &format!("recover {n1} {n3} --force-new-cluster"),
             1,
-            "journal orders",
+            "more of journal orders",
         )
         .await;
     let force = format!("recover {n3} --force-new-cluster");

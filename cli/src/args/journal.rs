@@ -21,8 +21,8 @@ pub(crate) enum JournalCommand {
         names: Vec<JournalName>,
         #[command(flatten)]
         limits: Limits,
-        /// How long it may take.
-        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::parse)]
+        /// How long each journal may take.
+        #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
         timeout: Duration,
         #[command(flatten)]
         nodes: Journal,

@@ -2,14 +2,13 @@
 //!
 //! A running node locks `DIR/journals` as a whole, and not each copy. A copy must therefore be opened only with [`NamedCopy::env`].
 
+use crate::catalog::{JOURNALS, parse_copy_dir};
 use crate::segment::{Metadata, OpenError, SharedDisk};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-const JOURNALS: &str = "journals";
 
 /// A node's copy of a named journal. No node can open it while this value lives.
 pub struct NamedCopy {
@@ -37,7 +36,7 @@ impl NamedCopy {
         };
         let disk = SharedDisk::open(env, &dir)?;
         let copies = entries.iter().filter_map(|entry| {
-            let (name, number) = parse(entry)?;
+            let (name, number) = parse_copy_dir(entry)?;
             Some(NamedCopy {
                 name,
                 number,
@@ -53,7 +52,7 @@ impl NamedCopy {
 
     /// The node's data directory, if the canonical `path` has the form `DIR/journals/NAME.NUMBER`.
     pub fn data_dir_of(path: &Path) -> Option<&Path> {
-        parse(path.file_name()?.to_str()?)?;
+        parse_copy_dir(path.file_name()?.to_str()?)?;
         path.parent()
             .filter(|parent| parent.ends_with(JOURNALS))?
             .parent()
@@ -62,9 +61,4 @@ impl NamedCopy {
     pub(crate) fn metadata(&self) -> Arc<dyn Metadata> {
         self.disk.metadata(self.number)
     }
-}
-
-fn parse(entry: &str) -> Option<(JournalName, u64)> {
-    let (name, number) = entry.split_once('.')?;
-    Some((JournalName::parse(name).ok()?, number.parse().ok()?))
 }

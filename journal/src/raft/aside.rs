@@ -89,8 +89,12 @@ impl Node {
     }
 
     /// Has another node lead, if this one does and another can. Gives up after a while: an election does the rest.
-    async fn hand_over(&self) {
-        if let Some(to) = self.most_advanced_follower(|_| true) {
+    pub(crate) async fn hand_over(&self) {
+        let is_well = |id| self.conditions.board().is_well(id, self.env().now());
+        if let Some(to) = self
+            .most_advanced_follower(is_well)
+            .or_else(|| self.most_advanced_follower(|_| true))
+        {
             self.hand_over_to(to).await;
         }
     }

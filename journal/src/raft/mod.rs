@@ -45,6 +45,7 @@ pub use member::{Change, Changing, MEMBERS_MAX, Standing};
 pub(crate) use network::said;
 pub use node::Node;
 pub(crate) use open::{CopyConfig, Named};
+pub(crate) use outlook::DiskNeeds;
 pub(crate) use peers::Peers;
 pub use proposal::Proposed;
 pub use repair::{Repair, RepairService};

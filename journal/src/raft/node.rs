@@ -8,6 +8,7 @@ use super::log_store::LogStore;
 use super::machine::{JournalState, Machine, Progress};
 use super::network::{Network, meant_for};
 use super::open::{CopyConfig, Directory, Named};
+use super::outlook::DiskNeeds;
 use super::pages::Pages;
 use super::peers::Peers;
 use super::proposal::forward;
@@ -63,6 +64,7 @@ pub struct Node {
     /// Whether the tasks of the upkeep may rest.
     pub(super) quiet: watch::Sender<bool>,
     pub(super) usage: Mutex<Usage>,
+    pub(super) disk_needs: DiskNeeds,
     pub(super) storage: Storage,
     /// What followers told of their disks, while this node leads.
     pub(super) conditions: Conditions,
@@ -101,7 +103,12 @@ impl Node {
 
     /// The part of [`Node::open`] that does not block.
     pub(crate) async fn start(copy: CopyConfig, directory: Directory) -> Result<Arc<Node>, NodeError> {
-        let CopyConfig { env, config, named } = copy;
+        let CopyConfig {
+            env,
+            config,
+            named,
+            disk_needs,
+        } = copy;
         let Directory {
             storage,
             recovered,
@@ -124,6 +131,7 @@ impl Node {
                 .map_or_else(|| Peers::new(env.clone()), |named| named.peers.clone()),
             journal: named.as_ref().map(|named| named.name.clone()).unwrap_or_default(),
             named,
+            disk_needs,
             pulse: Mutex::default(),
             quiet: watch::Sender::new(false),
             usage: Mutex::default(),
@@ -309,6 +317,7 @@ impl Node {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clear();
+        self.disk_needs.note(self.number(), None);
         let raft = self.raft.borrow().clone();
         // Raft waits for what it gave the storage, and that may wait for room.
         self.storage.hurry();

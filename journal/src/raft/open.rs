@@ -1,6 +1,7 @@
 //! The part of opening a journal that blocks on the disk.
 
 use super::config::{NodeConfig, NodeError, open_metadata};
+use super::outlook::DiskNeeds;
 use super::peers::Peers;
 use crate::base::BaseStore;
 use crate::segment::{Metadata, Recovered, Storage};
@@ -24,6 +25,7 @@ pub(crate) struct CopyConfig {
     pub(crate) config: NodeConfig,
     /// `None` for the journal `default`.
     pub(crate) named: Option<Named>,
+    pub(crate) disk_needs: DiskNeeds,
 }
 
 /// A copy's directory, locked and recovered.
@@ -39,6 +41,7 @@ impl CopyConfig {
             env,
             config,
             named: None,
+            disk_needs: DiskNeeds::default(),
         }
     }
 

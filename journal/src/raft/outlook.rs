@@ -13,8 +13,8 @@
 use super::node::Node;
 use crate::segment::NextBase;
 use redoubt_types::BaseName;
-use std::collections::BTreeSet;
-use std::sync::Weak;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 /// How often a node looks how much room there is.
@@ -25,6 +25,27 @@ const EARLY_EDITLOGS: u64 = 4;
 const GAINED_PART: u64 = 8;
 /// Beside its RDB a base has some smaller files.
 const BESIDES_BYTES: u64 = 1024 * 1024;
+
+/// The free space below which each journal of a process is short, by its number. They share one disk, so all of them give up their past
+/// when one needs the room.
+#[derive(Clone, Default)]
+pub(crate) struct DiskNeeds(Arc<Mutex<BTreeMap<u64, u64>>>);
+
+impl DiskNeeds {
+    /// Notes a journal's need, or that it has closed. Returns the largest need.
+    pub(super) fn note(&self, number: u64, bytes: Option<u64>) -> u64 {
+        let mut needs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match bytes {
+            Some(bytes) => needs.insert(number, bytes),
+            None => needs.remove(&number),
+        };
+        needs.values().max().copied().unwrap_or(0)
+    }
+}
+
+fn short_below(next_base: NextBase, editlog: u64) -> u64 {
+    next_base.at_most.saturating_add(EARLY_EDITLOGS * editlog)
+}
 
 /// What a node's disk will have room for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +89,7 @@ impl Outlook {
         };
         Outlook {
             next_base,
-            is_short: free < next_base.at_most.saturating_add(EARLY_EDITLOGS * editlog),
+            is_short: free < short_below(next_base, editlog),
             fits: free >= next_base.at_least,
             left_over: BTreeSet::new(),
         }
@@ -114,7 +135,10 @@ impl Node {
         self.storage.keep_room_for(outlook.next_base);
         let hears_of_commits = self.leading().is_ok() || self.addresses.book().is_led_since(self.env().now());
         let left_over = left_over(shelf.settled, shelf.refused, hears_of_commits);
-        let is_short = outlook.is_short || self.usage().is_short(bases.newest);
+        let needed = self
+            .disk_needs
+            .note(self.number(), Some(short_below(outlook.next_base, editlog)));
+        let is_short = shelf.volume.free < needed || self.usage().is_short(bases.newest);
         self.conditions.board().outlook = Outlook {
             left_over,
             is_short,
@@ -154,6 +178,14 @@ mod tests {
             ..Bases::default()
         };
         Outlook::of(bases, mb(since), mb(free), mb(1), mb(4096))
+    }
+
+    #[test]
+    fn h04_a_small_journal_is_short_when_its_large_neighbour_is() {
+        let needs = DiskNeeds::default();
+        needs.note(1, Some(10_000));
+        assert_eq!(needs.note(2, Some(5)), 10_000);
+        assert_eq!(needs.note(1, None), 5);
     }
 
     #[test]

@@ -223,7 +223,9 @@ impl Node {
             let acknowledged = metrics
                 .last_quorum_acked
                 .map(|at| Instant::elapsed(&at.into_inner()));
+            // With entries under way the group is slow rather than rested, and a heartbeat would queue behind them.
             metrics.state.is_leader()
+                && metrics.last_log_index < Some(committed_end(metrics))
                 && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)
                 && metrics.membership_config.voter_ids().any(|id| id != metrics.id)
         };

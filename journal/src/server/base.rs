@@ -190,6 +190,13 @@ async fn begin(
         );
         return Err(refusal(Reason::BadBase, why));
     }
+    if let Some(quota) = node.usage().quota.disk_bytes.filter(|quota| base.bytes > *quota) {
+        let why = format!(
+            "the base has {} bytes, more than the journal's disk quota of {quota}",
+            base.bytes
+        );
+        return Err(refusal(Reason::NoRoom, why));
+    }
     node.bases().begin(base).await.map_err(|e| not_put(&e))
 }
 

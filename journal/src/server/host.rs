@@ -16,7 +16,7 @@ pub(super) mod survey;
 pub(super) use slot::{CopyState, OpenCopy, Slot};
 
 use crate::catalog::{Catalog, DEFAULT_NUMBER};
-use crate::raft::{NodeConfig, Peers};
+use crate::raft::{DiskNeeds, NodeConfig, Peers};
 use crate::segment::Options;
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, JournalName};
@@ -38,6 +38,7 @@ pub(super) struct Host {
     /// As the copy of `default` last had it.
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     pub(super) surveys: Surveys,
+    pub(super) disk_needs: DiskNeeds,
     peers: Peers,
     opening: Semaphore,
     named: Mutex<NamedSlots>,
@@ -57,6 +58,7 @@ impl Host {
             default: Slot::new(JournalName::default(), DEFAULT_NUMBER),
             catalog: watch::Sender::default(),
             surveys: Surveys::default(),
+            disk_needs: DiskNeeds::default(),
             opening: Semaphore::new(OPENING_MAX),
             named: Mutex::default(),
             env,

@@ -34,9 +34,13 @@ use redoubt_metrics::Place;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The usual size of a named journal's editlogs. A journal takes four editlogs of the disk even while it is empty.
 const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
+
+/// How long a node waits for its named journals before it reports that it is ready.
+const OPEN_WITHIN: Duration = Duration::from_secs(30);
 
 /// Runs a node until `stop` resolves or the node can't go on. Dropping the future is a crash.
 ///
@@ -97,17 +101,21 @@ async fn run_until(
     };
     env.tell_service_manager(ServiceState::Doing("opens its log"));
     let mut roster = Roster::new(host.clone());
-    let mut default = pin!(maybe_done(life::run(
-        &host,
-        &host.default,
-        CopyConfig::of_default(env, config)
-    )));
+    let copy = CopyConfig {
+        env,
+        config,
+        named: None,
+        disk_needs: host.disk_needs.clone(),
+    };
+    let stop = async {
+        stop.await;
+        host.env.tell_service_manager(ServiceState::Stopping);
+        beats::hand_over_all(&host).await;
+    };
+    let mut default = pin!(maybe_done(life::run(&host, &host.default, copy)));
     let served = tokio::select! {
         biased; // an ordered stop is not a failure
-        () = stop => {
-            host.env.tell_service_manager(ServiceState::Stopping);
-            Ok(())
-        }
+        () = stop => Ok(()),
         () = &mut default => Ok(()),
         served = serve(&host, &mut roster) => served,
     };
@@ -120,11 +128,7 @@ async fn run_until(
 async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
     // By then the directory is known to be this node's, and no other process has it.
-    drop(
-        states
-            .wait_for(|state| !matches!(state, CopyState::Opening))
-            .await,
-    );
+    host.default.first_attempt().await;
     roster.find_copies();
     if host.named().is_empty() {
         // A connection that is accepted and not served would have peers wait where they should look elsewhere.
@@ -138,6 +142,13 @@ async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
     }
     let listener = port::listen(&host.env, &host.config).await?;
     let announcing = async {
+        // A rolling restart stops the next node once this one is ready.
+        let opened = async {
+            for slot in host.named() {
+                slot.first_attempt().await;
+            }
+        };
+        let _in_time = host.env.timeout(OPEN_WITHIN, opened).await;
         loop {
             states.mark_unchanged();
             announce(host);

@@ -14,7 +14,7 @@ const JOURNAL: &str = "redoubt.v1.Journal";
 /// How often that is looked at, and how long a quorum may take to vouch.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// `grpc.health.v1.Health`: the node as such is well for as long as it answers, `default` while a quorum follows. Told for as long as the
+/// `grpc.health.v1.Health`: the node as such is well while any journal is open, `default` while a quorum follows. Told for as long as the
 /// task is kept.
 pub(super) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) {
     let (reporter, health) = health_reporter();
@@ -26,6 +26,17 @@ pub(super) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) 
                 Ok(Some(())) => ServingStatus::Serving,
                 _ => ServingStatus::NotServing,
             };
+            let is_open = host.default.open().is_ok() || host.named().iter().any(|slot| slot.open().is_ok());
+            reporter
+                .set_service_status(
+                    "",
+                    if is_open {
+                        ServingStatus::Serving
+                    } else {
+                        ServingStatus::NotServing
+                    },
+                )
+                .await;
             reporter.set_service_status(JOURNAL, status).await;
             host.env.sleep(EVERY).await;
         }

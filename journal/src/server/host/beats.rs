@@ -1,6 +1,7 @@
 //! One timer, and one heartbeat to each other node, for all named journals. `raft/pulse.rs` has the rules.
 
 use super::Host;
+use futures_util::stream::{self, StreamExt};
 use redoubt_env::Task;
 use redoubt_proto::v1::groups_client::GroupsClient;
 use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat};
@@ -45,6 +46,16 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
         }
         host.env.sleep(HEARTBEAT_INTERVAL).await;
     }
+}
+
+/// Hands over the named journals that this node leads, so that its stop costs their masters no election timeout.
+pub(in crate::server) async fn hand_over_all(host: &Host) {
+    let handovers = stream::iter(host.named()).for_each_concurrent(ELECTIONS_PER_BEAT, |slot| async move {
+        if let Ok(copy) = slot.open() {
+            copy.node.hand_over().instrument(slot.span.clone()).await;
+        }
+    });
+    let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
 }
 
 async fn send(host: Arc<Host>, address: String, groups: Vec<GroupBeat>) {

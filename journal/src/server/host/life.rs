@@ -187,6 +187,7 @@ impl<'a> Life<'a> {
                 if let Err(why) = node.adopt(seed).await {
                     return NodeError::Raft(why);
                 }
+                tracing::info!(id = %identity.node, "this node has a new copy of the journal");
             }
             tokio::select! {
                 biased; // either is a reason to look again; both senders outlive this loop

@@ -179,6 +179,7 @@ fn copy_config(host: &Host, slot: &Slot, disk: &SharedDisk) -> CopyConfig {
             storage: host.named_storage,
             ..host.config.clone()
         },
+        disk_needs: host.disk_needs.clone(),
         named: Some(Named {
             name: slot.name.clone(),
             number: slot.number,

@@ -73,6 +73,16 @@ impl Slot {
         }
     }
 
+    /// Waits until an attempt to open the copy has had a result, or the slot is stopped.
+    pub(in crate::server) async fn first_attempt(&self) {
+        let mut states = self.state.subscribe();
+        tokio::select! {
+            biased; // either ends the wait
+            _ = states.wait_for(|state| !matches!(state, CopyState::Opening)) => {}
+            () = self.stopping() => {}
+        }
+    }
+
     /// Asks the journal's task to close the copy and end.
     pub(in crate::server) fn stop(&self) {
         self.is_stopping.send_replace(true);

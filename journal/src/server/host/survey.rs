@@ -15,7 +15,7 @@ use plan::Voter;
 use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::{ListJournalsRequest, ListJournalsResponse};
 use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, HEARTBEAT_INTERVAL};
-use redoubt_types::{BootTime, ClusterId, NodeId, ReplId};
+use redoubt_types::{BootTime, ClusterId, ReplId};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use tonic::Status;
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 /// How long a voter may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// How long a new journal waits for the copy of a node that answers, once a majority has one.
+/// How long a new journal waits for the remaining copies, once a majority has one.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What this node has found out as the leader of `default`.
@@ -149,12 +149,14 @@ async fn seed(host: &Host, survey: &Survey, since: &mut BTreeMap<u64, BootTime>)
         .iter()
         .filter(|(_, entry)| entry.seed.is_none())
     {
-        let Some(members) = survey.first_voters(*number, || NodeId::new(env.random_nonzero())) else {
+        let Some(members) = survey.first_voters(*number) else {
             continue;
         };
         let began = earlier.get(number).copied().unwrap_or(now);
         since.insert(*number, began);
-        if survey.straggler(*number).is_none() || now.since(began) >= STRAGGLER_PATIENCE {
+        if (survey.is_complete() && survey.straggler(*number).is_none())
+            || now.since(began) >= STRAGGLER_PATIENCE
+        {
             let seed = ClusterMembershipSeed {
                 cluster: ClusterId::new(env.random_bytes()),
                 replid: ReplId::from_random(env.random_bytes()),

@@ -210,7 +210,11 @@ impl Catalog for Router {
                 let note = match &survey {
                     _ if !is_settled => Some("the voters of default are changing".to_owned()),
                     _ if journal.number == DEFAULT_NUMBER => None,
-                    Some(survey) => host.members_note(survey, journal.number),
+                    Some(survey) => match host.members_note(survey, journal.number) {
+                        // A silent node may have lost its copy.
+                        None if !survey.is_complete() => continue,
+                        note => note,
+                    },
                     None => continue,
                 };
                 journal.members_done = Some(note.is_none());

@@ -36,17 +36,30 @@ impl Router {
         }
         let has_named = !catalog.journals().is_empty();
         if let Some(old) = old.filter(|_| has_named)
-            && let Some(survey) = self.0.survey().await
-            && let Some(journal) = survey.only_on(old)
+            && let Some(why) = self.must_stay(default, old, new).await
         {
-            return Ok(Changing::GoesOn(format!(
-                "only {old} has the journal {journal} so far"
-            )));
+            return Ok(Changing::GoesOn(why));
         }
         match default.change_members(&change).await.map_err(not_proposed)? {
             Ok(Changing::Done) if has_named => Ok(self.progress(new).await),
             changed => changed.map_err(|why| refusal(Reason::Invalid, why)),
         }
+    }
+
+    /// Why the voter called `old` can't leave `default` yet.
+    async fn must_stay(&self, default: &Node, old: &str, new: Option<&SeedMember>) -> Option<String> {
+        let mut voters = default
+            .settled_voters()?
+            .into_iter()
+            .filter(|voter| new.is_none_or(|new| new.node != voter.node));
+        let leaving = voters.find(|voter| voter.name == old || voter.node.to_string() == old)?;
+        let Some(survey) = self.0.survey().await else {
+            return Some("no quorum confirms the list of journals".to_owned());
+        };
+        let journal = survey.depends_on(leaving.node)?;
+        Some(format!(
+            "journal {journal} still needs {old}: see redoubt journal list"
+        ))
     }
 
     /// How far the named journals have followed.

@@ -100,46 +100,70 @@ impl Survey {
             .map(|voter| voter.why_no_copy(number))
     }
 
-    /// A journal that no other voter than the one `called` so is a member of. Without that voter no survey would find it.
-    pub(in crate::server) fn only_on(&self, called: &str) -> Option<&JournalName> {
-        let is_it = |voter: &&Voter| voter.member.name == called || voter.member.node.to_string() == called;
-        let (going, staying): (Vec<&Voter>, Vec<&Voter>) = self.voters.iter().partition(is_it);
-        let has = |voters: &[&Voter], number| {
-            let mut memberships = voters
-                .iter()
-                .filter_map(|voter| voter.copy(number)?.membership.as_ref());
-            memberships.any(|membership| !membership.nodes.is_empty())
-        };
-        let alone = self
-            .unfinished()
-            .find(|(number, _)| has(&going, *number) && !has(&staying, *number));
-        alone.map(|(_, name)| name)
+    /// Whether every voter answered.
+    pub(in crate::server) fn is_complete(&self) -> bool {
+        self.voters.iter().all(|voter| voter.journals.is_some())
     }
 
-    /// A new journal's voters, once a majority has copies. A node without one gets a `placeholder`: it never votes, but it counts, so the
-    /// journal needs as many disks for a commit as `default` does. The node's copy replaces it later.
-    pub(super) fn first_voters(
-        &self,
-        number: u64,
-        mut placeholder: impl FnMut() -> Option<NodeId>,
-    ) -> Option<Vec<SeedMember>> {
+    /// A journal that must finish an earlier change before the voter `leaving` may go. Former voters no longer hear of the catalog, so
+    /// they must not be a majority of a journal. A silent voter may go regardless, unless no survey would find the journal afterwards.
+    pub(in crate::server) fn depends_on(&self, leaving: NodeId) -> Option<&JournalName> {
+        let depends = |number: u64| {
+            let members = self
+                .best_copy(number)
+                .and_then(|copy| copy.membership.clone())
+                .unwrap_or_default();
+            let staying = self.voters.iter().filter(|voter| voter.member.node != leaving);
+            let staying: Vec<_> = staying
+                .filter_map(|voter| voter.wanted(number, &members.nodes))
+                .collect();
+            members.configs.is_empty()
+                || members.configs.iter().any(|config| {
+                    let votes = staying
+                        .iter()
+                        .filter(|m| config.voters.contains(&m.node_id))
+                        .count();
+                    votes == 0 || (2 * votes < config.voters.len() && self.has_heard(leaving))
+                })
+        };
+        let is_seeded = |number| {
+            self.catalog
+                .journals()
+                .get(&number)
+                .is_some_and(|entry| entry.seed.is_some())
+        };
+        self.unfinished()
+            .find(|(number, _)| is_seeded(*number) && depends(*number))
+            .map(|(_, name)| name)
+    }
+
+    /// A new journal's voters, once a majority has copies. A node without one gets a *placeholder*, with the node's id in `default`. That
+    /// never votes, but it counts, so the journal needs as many disks for a commit as `default` does. The node's copy replaces it later.
+    pub(super) fn first_voters(&self, number: u64) -> Option<Vec<SeedMember>> {
         if 2 * self.voters.iter().filter_map(|voter| voter.copy(number)).count() <= self.voters.len() {
             return None;
         }
         let members = self.voters.iter().map(|voter| {
             let node = voter
                 .copy(number)
-                .map_or_else(&mut placeholder, |copy| NodeId::new(copy.node_id))?;
-            Some((
+                .and_then(|copy| NodeId::new(copy.node_id))
+                .unwrap_or(voter.member.node);
+            (
                 node,
                 SeedMember {
                     node,
                     ..voter.member.clone()
                 },
-            ))
+            )
         });
-        let by_id: BTreeMap<_, _> = members.collect::<Option<_>>()?;
+        let by_id: BTreeMap<_, _> = members.collect();
         (by_id.len() == self.voters.len()).then(|| by_id.into_values().collect())
+    }
+
+    /// The copy that knows most about the journal's members.
+    fn best_copy(&self, number: u64) -> Option<&JournalCopy> {
+        let copies = self.voters.iter().filter_map(|voter| voter.copy(number));
+        copies.max_by_key(|copy| (copy.term, copy.role == "leader", copy.leader.is_some()))
     }
 
     /// What the journal `number` needs.
@@ -154,8 +178,6 @@ impl Survey {
         };
         let entry = self.catalog.journals().get(&number);
         let seed = entry.and_then(|entry| entry.seed.as_ref()).ok_or_else(creating)?;
-        let copies = self.voters.iter().filter_map(|voter| voter.copy(number));
-        let best = copies.max_by_key(|copy| (copy.term, copy.role == "leader", copy.leader.is_some()));
         // The id is not taken from the seed: `redoubt recover` changes it.
         let Some(
             best @ JournalCopy {
@@ -163,18 +185,29 @@ impl Survey {
                 membership: Some(membership),
                 ..
             },
-        ) = best
+        ) = self.best_copy(number)
         else {
             return Err(self
                 .straggler(number)
                 .unwrap_or_else(|| "no node that answers is a member".to_owned()));
         };
-        let wanted = |voter: &Voter| {
-            voter
-                .wanted(number, &membership.nodes)
-                .ok_or_else(|| voter.why_no_copy(number))
-        };
-        let mut voters = self.voters.iter().map(wanted).collect::<Result<Vec<_>, _>>()?;
+        let wanted = |voter: &Voter| voter.wanted(number, &membership.nodes);
+        let mut voters: Vec<_> = self.voters.iter().filter_map(wanted).collect();
+        let is_missing = |voter: &&Voter| wanted(voter).is_none_or(|m| m.node_id == voter.member.node.get());
+        let missing = self
+            .voters
+            .iter()
+            .find(is_missing)
+            .map(|voter| voter.why_no_copy(number));
+        // The others are repaired without a missing node, but the journal must not get fewer voters for its sake.
+        if voters.len() < self.voters.len()
+            && membership
+                .configs
+                .iter()
+                .any(|config| config.voters.len() > voters.len())
+        {
+            return Err(missing.unwrap_or_default());
+        }
         voters.sort_by_key(|member| member.node_id);
         // A first voter takes its group from the seed, and then also proposes the journal's first entry.
         let is_first = |id| seed.members.iter().any(|member| member.node.get() == id);
@@ -192,7 +225,9 @@ impl Survey {
         let all_vote = matches!(&membership.configs[..], [config] if config.voters.len() == voters.len());
         if best.membership_committed && all_vote && membership.nodes == voters {
             // A node that replaced another at the same address, and has no copy yet, looks like a member.
-            return self.straggler(number).map_or(Ok(Plan::Done), Err);
+            return missing
+                .or_else(|| self.straggler(number))
+                .map_or(Ok(Plan::Done), Err);
         }
         Ok(Plan::Align(Alignment {
             cluster_id: cluster_id.clone(),

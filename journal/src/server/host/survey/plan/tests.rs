@@ -105,18 +105,51 @@ fn h06_a_copy_that_was_made_again_joins_as_a_new_member() {
 
 #[test]
 fn a_new_journal_needs_a_majority_and_counts_the_absent() {
-    let first = |second| {
-        survey(&[(1, Says::Empty(9)), (2, second), (3, Says::Nothing)]).first_voters(1, || NodeId::new(7))
-    };
+    let first = |second| survey(&[(1, Says::Empty(9)), (2, second), (3, Says::Nothing)]).first_voters(1);
     assert_eq!(first(Says::NoCopy), None);
     assert_eq!(
         first(Says::Empty(8)),
-        Some(vec![member(3, 7), member(2, 8), member(1, 9)])
+        Some(vec![member(3, 3), member(2, 8), member(1, 9)])
     );
 }
 
 #[test]
-fn the_last_node_that_has_a_journal_is_known() {
-    let survey = survey(&[(1, Says::Member), (4, Says::Empty(99))]);
-    assert!(survey.only_on("n1").is_some() && survey.only_on("n4").is_none());
+fn a_journal_with_a_placeholder_is_not_done() {
+    let mut survey = survey(&[(1, Says::Member), (2, Says::Member), (3, Says::Nothing)]);
+    survey.voters[2].member = member(3, 13);
+    assert_eq!(survey.plan(1), Plan::Wait("n3 does not answer".into()));
+}
+
+#[test]
+fn a_silent_new_node_does_not_hold_up_the_repair_of_another() {
+    let plan = |third| {
+        survey(&[
+            (1, Says::Member),
+            (2, Says::Member),
+            (3, third),
+            (4, Says::Nothing),
+        ])
+        .plan(1)
+    };
+    assert!(matches!(plan(Says::Empty(99)), Plan::Align(step) if step.voters.len() == 3));
+    assert_eq!(plan(Says::Member), Plan::Wait("n4 does not answer".into()));
+}
+
+#[test]
+fn former_voters_never_become_the_majority_of_a_journal() {
+    let must_wait = |first, second, leaving| {
+        survey(&[(1, first), (2, second), (4, Says::Empty(99))])
+            .depends_on(NodeId::new(leaving).unwrap())
+            .is_some()
+    };
+    assert!(must_wait(Says::Member, Says::Member, 2), "3 has left already");
+    assert!(!must_wait(Says::Member, Says::Member, 4));
+    assert!(
+        !must_wait(Says::Member, Says::Nothing, 2),
+        "a dead node can be replaced"
+    );
+    assert!(
+        must_wait(Says::Empty(98), Says::Nothing, 2),
+        "nobody else knows the journal"
+    );
 }

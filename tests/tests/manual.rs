@@ -32,6 +32,7 @@ scripts! {
     a_target_is_fed_and_let_go: "docs/client-mode.md",
     json_output_has_the_listed_fields: "docs/command-line.md",
     programs_run_from_a_configuration_file: "docs/configuration.md",
+    a_named_journal_is_created_used_and_deleted: "docs/journals.md",
     members_are_replaced_added_removed_and_moved: "docs/members.md",
     the_listed_metrics_are_the_served_ones: "docs/metrics.md",
     routine_operations_work: "docs/operations.md",

@@ -6,7 +6,8 @@ start_server a
 start_proxy a --metrics 127.0.0.1:9105
 eventually is OK client set key value
 
-# Some metrics appear only with a replica, after a compaction, or in client mode.
+# Some metrics appear only with a replica, after a compaction, with a quota, or in client mode.
+redoubt journal quota default --disk-quota 1GiB --rate-quota 1GiB
 start_redis replica 127.0.0.1 7202 --replicaof 127.0.0.1 7301
 await_replica
 redoubt compact

@@ -4,8 +4,8 @@
 
 use super::core::{Core, Op};
 use super::merge::{Merge, Merging, Stopped};
+use super::mutex::lock;
 use super::scrub::{Checked, Scrub};
-use super::state::lock;
 use crate::workers::Duty;
 use redoubt_env::Env;
 use std::io;

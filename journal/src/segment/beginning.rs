@@ -15,7 +15,7 @@
 //! behind it, or the new one and files that the next opening removes. Without it what is trimmed would be missing, which is damage.
 //! It holds what nothing else on this node has: so it holds it twice, and is made again when one of the two is damaged.
 
-use super::error::{Failure, OpenError};
+use super::error::{Failure, OpenError, SYNC};
 use super::file;
 use super::format::{get_u32, get_u64};
 use super::model::LogId;
@@ -135,7 +135,7 @@ impl Beginning {
         files
             .rename(&fresh, &path)
             .map_err(Failure::new("rename", &path))?;
-        files.sync_dir(dir).map_err(Failure::new(file::SYNC, dir))
+        files.sync_dir(dir).map_err(Failure::new(SYNC, dir))
     }
 }
 

@@ -7,18 +7,19 @@ mod drive;
 mod turn;
 
 use super::beginning::Beginning;
+use super::damage::{Known, Rot};
 use super::duties::Duties;
 use super::error::Failure;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::held::{Held, Hold};
-use super::layout;
+use super::locate;
 use super::metadata::{KeyValue, Metadata};
 use super::model::{Identity, LogId, LogRecord, Options, Vote};
-use super::scrub::{Known, Rot};
+use super::mutex::lock;
 use super::slots::Slots;
 use super::slow::SyncTimes;
 use super::space::Space;
-use super::state::{Shared, lock};
+use super::state::Shared;
 use super::summary;
 use super::tally::DiskTally;
 use super::writer::{Change, Writer};
@@ -187,7 +188,7 @@ impl Core {
     /// Where the damage is that was met in reading `index`.
     pub(crate) fn rot_at(&self, index: u64) -> Option<Rot> {
         let (place, ..) = lock(&self.shared).find(index)?;
-        let lies = layout::find(&self.shared, &self.dir, place.at.segment);
+        let lies = locate::find(&self.shared, &self.dir, place.at.segment);
         let offset = place.at.offset.max(SEGMENT_HEADER_BYTES);
         Some(Rot::at(&lies, place.at.segment, offset))
     }

@@ -4,6 +4,9 @@ use redoubt_env::files::is_no_room;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// What a failed sync is called in a [`Failure`].
+pub(crate) const SYNC: &str = "sync";
+
 /// Why a data directory was not opened. All are terminal: none goes away by trying again.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -102,7 +105,7 @@ pub enum OpenError {
 impl OpenError {
     /// Whether there is only no room for what an opening has to write: it can be had once there is some.
     pub fn is_for_want_of_room(&self) -> bool {
-        matches!(self, OpenError::Io { verb, source, .. } if is_no_room(source.kind()) && *verb != super::file::SYNC)
+        matches!(self, OpenError::Io { verb, source, .. } if is_no_room(source.kind()) && *verb != SYNC)
     }
 
     pub(crate) fn io(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError + use<> {
@@ -163,7 +166,7 @@ pub struct Failure {
 impl Failure {
     /// Whether the disk is full, and nothing worse. A failed sync is worse, whatever it says.
     pub(crate) fn is_for_want_of_room(&self) -> bool {
-        is_no_room(self.kind) && self.verb != super::file::SYNC
+        is_no_room(self.kind) && self.verb != SYNC
     }
 
     pub(crate) fn too_large(path: &Path) -> Failure {

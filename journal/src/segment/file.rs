@@ -1,6 +1,6 @@
 //! Segment files by name: made, listed and read, and nothing about what is in their records.
 
-use super::error::{Failure, OpenError};
+use super::error::{Failure, OpenError, SYNC};
 use super::format::{FORMAT_VERSION, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::merged;
 use super::patch::PATCH_BIT;
@@ -79,9 +79,6 @@ pub(crate) fn write_zeros(file: &dyn File, mut from: u64, to: u64) -> io::Result
     }
     Ok(())
 }
-
-/// What a failed sync is called in a [`Failure`].
-pub(crate) const SYNC: &str = "sync";
 
 /// Makes what was written to `file` durable. Never tried again: after a failure the kernel may count pages as clean that
 /// never reached the disk, and a second call would say `Ok` to that.

@@ -2,8 +2,8 @@
 
 use super::error::ReadError;
 use super::model::LogRecord;
+use super::mutex::lock;
 use super::reader::Reader;
-use super::state::lock;
 use crate::workers::Duty;
 use redoubt_env::Env;
 use std::io;

@@ -1,12 +1,12 @@
 //! The segments of a directory, and what tells of those whose header is damaged or that are gone.
 
 use super::end::Witness;
-use super::error::{Failure, OpenError, from_failure};
+use super::error::{Failure, OpenError, SYNC, from_failure};
 use super::file;
 use super::format::{Position, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::image::Image;
 use super::layout::{Layout, Lies};
 use super::merged;
-use super::recover::Image;
 use redoubt_env::files::{File, Files, Mode, is_unreadable};
 use redoubt_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ pub(crate) fn remove(files: &dyn Files, dir: &Path, leftovers: &[String]) -> Res
     }
     match leftovers.is_empty() {
         true => Ok(()),
-        false => files.sync_dir(dir).map_err(Failure::new(file::SYNC, dir)),
+        false => files.sync_dir(dir).map_err(Failure::new(SYNC, dir)),
     }
 }
 

@@ -4,9 +4,9 @@ use super::end::Witness;
 use super::format::{
     Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
+use super::image::Cursor;
 use super::merged::{Member, Merged};
 use super::model::{Execution, LogId, LogRecord, Options, RecordKind};
-use super::recover::Cursor;
 use super::summary::Summary;
 use super::{MapMetadata, OpenError, Salvage, Storage, file, format, persisted};
 use futures_util::FutureExt;
@@ -143,7 +143,7 @@ fn formatted() -> SimFiles {
         cluster: None,
     });
     let slot = super::slots::encode(&persisted::IDENTITY_MAGIC, 1, &identity);
-    files.put(&path(super::open::IDENTITY), &[slot.clone(), slot].concat());
+    files.put(&path(super::persisted::IDENTITY), &[slot.clone(), slot].concat());
     let first: PathBuf = file::path_of(Path::new(DIR), 1);
     files.put(&first, &segment(&first_header(), &[]));
     files.lose(&path(super::end::END));

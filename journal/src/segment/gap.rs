@@ -1,9 +1,10 @@
 //! Behind damage: where reading can go on, and how much is missing until then. Pure, like [`super::recover`].
 
 use super::format::{Follows, Kind, Position, RECORD_ALIGN, SegmentHeader};
+use super::image::{Cursor, Image, record_at};
 use super::index::LogIndex;
 use super::patch::Gap;
-use super::recover::{Cursor, Image, Learnt, Walked, record_at};
+use super::recover::{Learnt, Walked};
 
 /// What would close the damage behind `walked`: where reading can go on, and which records are missing until then.
 /// `next` is the header behind this segment. `None` when that says that the segment ends before the damage.

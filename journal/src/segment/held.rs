@@ -3,7 +3,7 @@
 //! Promises that nothing is changed once it was let go, by whichever thread: the directory may be another's then, or be under
 //! repair.
 
-use super::state::lock;
+use super::mutex::lock;
 use redoubt_env::files::DirLock;
 use std::sync::{Arc, Mutex};
 

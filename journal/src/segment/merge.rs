@@ -6,16 +6,17 @@
 
 use super::beginning;
 use super::core::Core;
-use super::error::Failure;
+use super::damage::Rot;
+use super::error::{Failure, SYNC};
 use super::file;
 use super::format::SEGMENT_HEADER_BYTES;
 use super::layout::{self, Lies};
 use super::merged::{self, MEMBERS_MAX, Member, Merged};
 use super::model::{Execution, Options};
+use super::mutex::lock;
 use super::reader::Stop;
-use super::scrub::{Left, Rot, Scrub};
+use super::scrub::{Left, Scrub};
 use super::space::Room;
-use super::state::lock;
 use redoubt_env::files::{File, Mode, set_aside};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -319,7 +320,7 @@ impl Merge<'_> {
         let Scrub {
             shared, dir, files, ..
         } = &self.scrub;
-        let sync = || files.sync_dir(dir).map_err(Failure::new(file::SYNC, dir));
+        let sync = || files.sync_dir(dir).map_err(Failure::new(SYNC, dir));
         let named = files
             .rename(fresh, path)
             .map_err(Failure::new("rename", path))
@@ -393,7 +394,7 @@ impl Merge<'_> {
         }
         let ended = self.core.held.change(|| {
             beginning::remove_earlier(&*files, &dir, first)?;
-            files.sync_dir(&dir).map_err(Failure::new(file::SYNC, &dir))
+            files.sync_dir(&dir).map_err(Failure::new(SYNC, &dir))
         });
         match ended {
             None => return Ok(None),

@@ -4,7 +4,7 @@
 //! what they get, so it SHOULD keep the newest but MAY lose anything at any time, a crash above all. Losing
 //! or garbling all of it costs a rescan, never data: nothing that consensus rests on may be kept here.
 
-use super::state::lock;
+use super::mutex::lock;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;

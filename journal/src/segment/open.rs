@@ -2,12 +2,14 @@
 
 use super::beginning::{self, Beginning};
 use super::core::{Core, Io};
+use super::damage::Known;
 use super::end::{END, EndFile, Witness};
 use super::error::{OpenError, from_failure};
 use super::file;
 use super::format::{Follows, Position, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::found::{self, Found};
 use super::held::Hold;
+use super::image::Cursor;
 use super::index::LogIndex;
 use super::layout::Layout;
 use super::merged;
@@ -16,11 +18,9 @@ use super::model::{Identity, Options, Recovered};
 use super::patch::Patches;
 use super::patient::PatientFiles;
 use super::persisted::{
-    IDENTITY_MAGIC, VOTE_MAGIC, decode_identity, decode_vote, encode_identity, encode_vote,
+    IDENTITY, IDENTITY_MAGIC, VOTE, VOTE_MAGIC, decode_identity, decode_vote, encode_identity, encode_vote,
 };
-use super::recover::Cursor;
 use super::scan::{Scan, rotten};
-use super::scrub::Known;
 use super::slots::Slots;
 use super::space::Space;
 use super::state::Shared;
@@ -33,8 +33,6 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-pub(crate) const IDENTITY: &str = "identity";
-pub(crate) const VOTE: &str = "vote";
 /// Entries of a data directory that this module does not look at.
 const FOREIGN_OK: [&str; 4] = ["LOCK", "metadata", "lost+found", crate::base::BASES];
 pub(crate) const SEGMENT_BYTES_MAX: u32 = 1024 * 1024 * 1024;

@@ -12,8 +12,8 @@ use super::file;
 use super::format::{
     Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, checksum,
 };
+use super::image::{Cursor, Image, record_at};
 use super::model::{LogId, LogRecord, RecordKind};
-use super::recover::{Cursor, Image, record_at};
 use redoubt_env::files::{Files, Mode};
 use redoubt_types::NodeId;
 use std::collections::BTreeMap;

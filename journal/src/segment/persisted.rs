@@ -3,6 +3,10 @@
 use super::model::{ClusterMembershipSeed, Identity, SeedMember, Vote};
 use redoubt_types::{ClusterId, NodeId, ReplId};
 
+/// The name of the identity's file.
+pub(crate) const IDENTITY: &str = "identity";
+/// The name of the vote's file.
+pub(crate) const VOTE: &str = "vote";
 /// Magic of the vote file.
 pub(crate) const VOTE_MAGIC: [u8; 8] = *b"RDBTVOTE";
 /// Magic of the identity file.

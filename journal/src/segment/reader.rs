@@ -5,10 +5,11 @@
 use super::error::ReadError;
 use super::format::{Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES};
 use super::index::{Place, Places};
-use super::layout;
+use super::locate;
 use super::metadata::Metadata;
 use super::model::{LogId, LogRecord, PAYLOAD_BYTES_MAX};
-use super::state::{Shared, lock};
+use super::mutex::lock;
+use super::state::Shared;
 use super::summary::{self, Summary};
 use bytes::Bytes;
 use redoubt_env::files::{File, Files, is_unreadable};
@@ -251,7 +252,7 @@ impl Reader {
         if let Some(file) = self.open.get(&segment) {
             return Ok(file.clone());
         }
-        let file = layout::open(&*self.files, &self.shared, &self.dir, segment)?;
+        let file = locate::open(&*self.files, &self.shared, &self.dir, segment)?;
         if self.open.len() >= OPEN_FILES_MAX {
             self.open.pop_first();
         }

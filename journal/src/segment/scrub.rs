@@ -4,17 +4,20 @@
 //! damage that a writer is at this moment making: of the segment that is written to, only what was durable before the check
 //! began is looked at.
 
+use super::damage::{Known, Rot};
 use super::error::OpenError;
 use super::file;
 use super::format::{
     Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
-use super::layout::{self, Lies};
+use super::image::Cursor;
+use super::layout::Lies;
+use super::locate;
 use super::merged;
-use super::patch::{PATCH_BIT, Patches};
+use super::mutex::lock;
+use super::patch::PATCH_BIT;
 use super::reader::{Chunk, Stop};
-use super::recover::Cursor;
-use super::state::{Shared, lock};
+use super::state::Shared;
 use redoubt_env::files::{File, Files};
 use std::collections::BTreeSet;
 use std::io;
@@ -23,28 +26,6 @@ use std::sync::{Arc, Mutex};
 
 /// Bytes read at once, unless a record is larger.
 const CHUNK_BYTES: u64 = 256 * 1024;
-
-/// What was found damaged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rot {
-    /// The file.
-    pub path: PathBuf,
-    /// The segment's number; a patch's belongs to no segment.
-    pub segment: Option<u32>,
-    /// Where in the file, bytes: the damage is there or behind it.
-    pub offset: u64,
-}
-
-impl Rot {
-    /// At byte `offset` of `number`, a segment or a patch, which lies there.
-    pub(crate) fn at(lies: &Lies, number: u32, offset: u32) -> Rot {
-        Rot {
-            path: lies.path.to_path_buf(),
-            segment: (number & PATCH_BIT == 0).then_some(number),
-            offset: lies.byte(offset),
-        }
-    }
-}
 
 /// What a check of all files found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,12 +38,6 @@ pub struct Checked {
     pub mended: Vec<&'static str>,
     /// Why files could not be checked. Empty when all were.
     pub unchecked: Vec<String>,
-}
-
-/// What is told at start and does not change while the node runs.
-#[derive(Debug, Default)]
-pub(crate) struct Known {
-    pub(crate) patches: Patches,
 }
 
 /// A check of all files of a log.
@@ -164,12 +139,12 @@ impl Scrub {
 
     /// Where segment or patch `number` lies.
     pub(crate) fn lies(&self, number: u32) -> Lies {
-        layout::find(&self.shared, &self.dir, number)
+        locate::find(&self.shared, &self.dir, number)
     }
 
     /// Opens segment or patch `number`, wherever it lies.
     pub(crate) fn open(&self, number: u32) -> io::Result<Arc<dyn File>> {
-        layout::open(&*self.files, &self.shared, &self.dir, number)
+        locate::open(&*self.files, &self.shared, &self.dir, number)
     }
 
     /// Walks one file: up to `end`, or to the seal that names `next`, or to where `next` says that it was cut; a patch has

@@ -21,7 +21,7 @@ mod provide;
 use super::error::Failure;
 use super::file;
 use super::model::{Execution, Options};
-use super::state::lock;
+use super::mutex::lock;
 use crate::workers::Duty;
 use redoubt_env::Env;
 use redoubt_env::files::{File, Files, Mode, is_no_room, set_aside};

@@ -8,7 +8,6 @@ use super::model::{LogId, LogRecord};
 use super::patch::PATCH_BIT;
 use super::writer::Change;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The log as it reads now.
 #[derive(Default)]
@@ -134,10 +133,4 @@ impl Shared {
         let Position { segment, .. } = place.at;
         Some((place, end, *self.generations.get(&segment)?))
     }
-}
-
-/// Locks. A panic elsewhere while the lock was held has already ended what it was part of, and none of the
-/// data guarded here is left half changed by the asserts above.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,19 +2,20 @@
 
 use super::background;
 use super::core::{Core, Done, Op};
+use super::damage::Rot;
 use super::error::{Failure, OpenError, ReadError};
 use super::file;
 use super::file_reads::FileReads;
 use super::merge::Merging;
 use super::metadata::{KeyValue, Metadata};
 use super::model::{Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, Recovered, Vote};
+use super::mutex::lock;
 use super::open;
 use super::persisted::encode_identity;
 use super::reader::Reader;
-use super::scrub::{Checked, Rot};
+use super::scrub::Checked;
 use super::slots::SLOT_PAYLOAD_BYTES_MAX;
 use super::space::{NextBase, Room};
-use super::state::lock;
 use super::tally::DiskTally;
 use redoubt_env::Env;
 use std::io;
@@ -412,7 +413,7 @@ impl Storage {
     #[cfg(test)]
     pub(crate) fn open_segment(&self, number: u32) -> Arc<dyn redoubt_env::files::File> {
         let (core, files) = (&self.handle.core, self.handle.env.files());
-        super::layout::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
+        super::locate::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
     }
 
     /// What submitters, writer and reader share, for tests.

@@ -4,8 +4,8 @@
 //! is found in the file; anything else means that the file is scanned.
 
 use super::format::{FORMAT_VERSION, Position};
+use super::image::{Cursor, Sealed};
 use super::index::{LogIds, Place, Places, Run, SegmentLog};
-use super::recover::{Cursor, Sealed};
 
 /// What a scan of a sealed segment would find.
 #[derive(Clone, Debug, PartialEq, Eq)]

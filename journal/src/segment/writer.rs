@@ -12,13 +12,13 @@ use super::format::{
     Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
 use super::format::{checksum, record_span};
+use super::image::{Cursor, Sealed};
 use super::index::SegmentLog;
 use super::metadata::Metadata;
 use super::model::{Execution, LogId, LogRecord, Options};
-use super::recover::{Cursor, Sealed};
+use super::mutex::lock;
 use super::slow::SyncTimes;
 use super::space::Space;
-use super::state::lock;
 use super::summary::{self, Summary};
 use bytes::Bytes;
 use redoubt_env::Env;

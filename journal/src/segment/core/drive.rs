@@ -4,7 +4,7 @@
 //! its thread back at once, and the timer wakes it for its mark and its witness.
 
 use super::Core;
-use crate::segment::state::lock;
+use crate::segment::mutex::lock;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use std::io;

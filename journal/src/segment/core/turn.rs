@@ -5,9 +5,8 @@ use crate::segment::end::END;
 use crate::segment::error::Failure;
 use crate::segment::metadata;
 use crate::segment::model::LogId;
-use crate::segment::open::{IDENTITY, VOTE};
-use crate::segment::persisted::{encode_identity, encode_vote};
-use crate::segment::state::lock;
+use crate::segment::mutex::lock;
+use crate::segment::persisted::{IDENTITY, VOTE, encode_identity, encode_vote};
 use crate::segment::writer::Writer;
 use std::sync::atomic::Ordering;
 

@@ -4,7 +4,7 @@
 //! those get a handle that can close. A caller MUST NOT open a file for writing while another thread renames or removes it.
 
 use super::handles::Handles;
-use crate::segment::state::lock;
+use crate::segment::mutex::lock;
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, File, Files, Mode, Volume};
 use std::collections::BTreeSet;

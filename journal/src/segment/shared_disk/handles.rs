@@ -4,7 +4,7 @@
 //! - A handle whose name is removed or replaced is *detached*: it stays open, and never opens the name's next file.
 //! - Reopening creates nothing. If somebody else removed the file, the call fails.
 
-use crate::segment::state::lock;
+use crate::segment::mutex::lock;
 use crate::workers::Duty;
 use redoubt_env::Env;
 use redoubt_env::files::{File, Files, Mode};

@@ -2,7 +2,7 @@
 
 use super::Space;
 use crate::segment::file;
-use crate::segment::state::lock;
+use crate::segment::mutex::lock;
 use redoubt_env::files::{Mode, is_no_room};
 use std::io;
 

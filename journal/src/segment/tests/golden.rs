@@ -5,8 +5,9 @@ use format::{
     Follows, HeaderCopy, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES,
     SegmentHeader,
 };
+use image::Image;
 use proptest::prelude::*;
-use recover::{Image, Walked, walk};
+use recover::{Walked, walk};
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::fmt::Write;
 

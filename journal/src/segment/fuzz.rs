@@ -1,14 +1,16 @@
 //! Targets of `cargo fuzz`: see [`crate::fuzz`].
 
-use super::end::Witness;
-use super::format::{
+use super::files::end::Witness;
+use super::files::merged::{Member, Merged};
+use super::files::summary::Summary;
+use super::files::{file, persisted};
+use super::record::format;
+use super::record::format::{
     Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
-use super::image::Cursor;
-use super::merged::{Member, Merged};
-use super::model::{Execution, LogId, LogRecord, Options, RecordKind};
-use super::summary::Summary;
-use super::{MapMetadata, OpenError, Salvage, Storage, file, format, persisted};
+use super::record::image::Cursor;
+use super::record::model::{Execution, LogId, LogRecord, Options, RecordKind};
+use super::{MapMetadata, OpenError, Salvage, Storage};
 use futures_util::FutureExt;
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
@@ -58,7 +60,7 @@ pub(crate) fn values(bytes: &[u8]) {
     }
     let _ = persisted::decode_vote(bytes);
     let _ = persisted::decode_identity(bytes);
-    let _ = super::slots::decode(&persisted::VOTE_MAGIC, bytes);
+    let _ = super::files::slots::decode(&persisted::VOTE_MAGIC, bytes);
 }
 
 /// Bytes as the files of a node's directory: each with its length, 16 bits, before it.
@@ -142,11 +144,14 @@ fn formatted() -> SimFiles {
         name: "n1".to_owned(),
         cluster: None,
     });
-    let slot = super::slots::encode(&persisted::IDENTITY_MAGIC, 1, &identity);
-    files.put(&path(super::persisted::IDENTITY), &[slot.clone(), slot].concat());
+    let slot = super::files::slots::encode(&persisted::IDENTITY_MAGIC, 1, &identity);
+    files.put(
+        &path(super::files::persisted::IDENTITY),
+        &[slot.clone(), slot].concat(),
+    );
     let first: PathBuf = file::path_of(Path::new(DIR), 1);
     files.put(&first, &segment(&first_header(), &[]));
-    files.lose(&path(super::end::END));
+    files.lose(&path(super::files::end::END));
     files
 }
 
@@ -244,7 +249,7 @@ pub(crate) fn value_seeds() -> Vec<Vec<u8>> {
     let vote = persisted::encode_vote(Some(vote));
     vec![
         witness.encode(),
-        super::slots::encode(&persisted::VOTE_MAGIC, 4, &vote),
+        super::files::slots::encode(&persisted::VOTE_MAGIC, 4, &vote),
         vote,
     ]
 }

@@ -5,70 +5,40 @@
 //! damaged byte is never handed out (H5, H7, H8). Knows no consensus library: terms and indexes are plain
 //! numbers here. docs/disk-format.md has the byte tables and the argument.
 
-// In the order of the data path: submitted, encoded, written; then read, recovered.
-mod background;
-mod batch;
-mod beginning;
-mod behind;
-mod cache;
-mod core;
-mod damage;
-mod duties;
-mod end;
-mod error;
-mod file;
-mod file_reads;
-mod format;
-mod found;
+// Each of these five uses only those above it.
+mod record;
+
+mod files;
+
+mod log;
+
+mod recovery;
+
+mod upkeep;
+
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod gap;
-mod held;
-mod image;
-mod index;
-mod layout;
-mod locate;
-mod merge;
-mod merged;
-mod metadata;
-mod model;
 mod mutex;
-mod open;
-mod patch;
-mod patient;
-mod persisted;
-mod reader;
-mod recover;
-mod salvage;
-mod scan;
-mod scrub;
 mod shared_disk;
-mod slots;
-mod slow;
-mod space;
-mod state;
 mod storage;
-mod summary;
-mod tally;
 #[cfg(test)]
 mod tests;
-mod writer;
 
-pub use core::Done;
-pub use damage::Rot;
-pub use error::{Failure, OpenError, ReadError};
-pub use merge::Merging;
-pub use metadata::{KeyValue, MapMetadata, Metadata, SledMetadata};
-pub use model::{
+pub use files::damage::Rot;
+pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata};
+pub use files::patch::Gap;
+pub(crate) use files::patch::NOBODY;
+pub use files::spares::{NextBase, Room};
+pub use log::tally::DiskTally;
+pub use log::write_queue::Done;
+pub use record::error::{Failure, OpenError, ReadError};
+pub use record::model::{
     ClusterMembershipSeed, Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, RecordKind,
     Recovered, SeedMember, Vote,
 };
-pub(crate) use open::SEGMENT_BYTES_MAX;
-pub use patch::Gap;
-pub(crate) use patch::NOBODY;
-pub use salvage::Salvage;
-pub use scrub::Checked;
+pub(crate) use recovery::open::SEGMENT_BYTES_MAX;
 pub use shared_disk::SharedDisk;
-pub use space::{NextBase, Room};
 pub use storage::Storage;
-pub use tally::DiskTally;
+pub use upkeep::merge::Merging;
+pub use upkeep::salvage::Salvage;
+pub use upkeep::scrub::Checked;

@@ -5,9 +5,9 @@ mod handles;
 #[cfg(test)]
 mod tests;
 
-use super::error::OpenError;
-use super::metadata::{self, KeyValue, Metadata, SledMetadata};
-use super::open::lock_dir;
+use super::files::metadata::{self, KeyValue, Metadata, SledMetadata};
+use super::record::error::OpenError;
+use super::recovery::open::lock_dir;
 use files::SharedFiles;
 use redoubt_env::Env;
 use redoubt_env::files::Files;

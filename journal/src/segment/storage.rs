@@ -1,22 +1,24 @@
 //! The handle that everything above the disk uses.
 
-use super::background;
-use super::core::{Core, Done, Op};
-use super::damage::Rot;
-use super::error::{Failure, OpenError, ReadError};
-use super::file;
-use super::file_reads::FileReads;
-use super::merge::Merging;
-use super::metadata::{KeyValue, Metadata};
-use super::model::{Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, Recovered, Vote};
+use super::files::damage::Rot;
+use super::files::file;
+use super::files::metadata::{KeyValue, Metadata};
+use super::files::persisted::encode_identity;
+use super::files::slots::SLOT_PAYLOAD_BYTES_MAX;
+use super::files::spares::{NextBase, Room};
+use super::log::file_reads::FileReads;
+use super::log::reader::Reader;
+use super::log::tally::DiskTally;
+use super::log::write_queue::{Core, Done, Op};
 use super::mutex::lock;
-use super::open;
-use super::persisted::encode_identity;
-use super::reader::Reader;
-use super::scrub::Checked;
-use super::slots::SLOT_PAYLOAD_BYTES_MAX;
-use super::space::{NextBase, Room};
-use super::tally::DiskTally;
+use super::record::error::{Failure, OpenError, ReadError};
+use super::record::model::{
+    Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, Recovered, Vote,
+};
+use super::recovery::open;
+use super::upkeep::background;
+use super::upkeep::merge::Merging;
+use super::upkeep::scrub::Checked;
 use redoubt_env::Env;
 use std::io;
 use std::path::Path;
@@ -413,12 +415,12 @@ impl Storage {
     #[cfg(test)]
     pub(crate) fn open_segment(&self, number: u32) -> Arc<dyn redoubt_env::files::File> {
         let (core, files) = (&self.handle.core, self.handle.env.files());
-        super::locate::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
+        super::log::locate::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
     }
 
     /// What submitters, writer and reader share, for tests.
     #[cfg(test)]
-    pub(crate) fn with_shared(&self, look: impl FnOnce(&super::state::Shared)) {
+    pub(crate) fn with_shared(&self, look: impl FnOnce(&super::log::state::Shared)) {
         look(&lock(&self.handle.core.shared));
     }
 

@@ -20,6 +20,9 @@ mod trim;
 mod vote;
 mod world;
 
+use super::files::{end, file, index, layout, merged, patch, persisted, slots, summary};
+use super::record::{format, image};
+use super::recovery::recover;
 use super::*;
 use bytes::Bytes;
 use redoubt_env::Env;

@@ -1,7 +1,7 @@
 //! H4: a full disk stops data while there is room for everything else.
 
 use super::*;
-use crate::segment::space::Space;
+use crate::segment::files::spares::Space;
 use std::time::Duration;
 
 const SEGMENT: u64 = 16 * 1024;

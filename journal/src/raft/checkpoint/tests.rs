@@ -244,8 +244,9 @@ impl World {
     /// Everything from `seek` on, read in steps as a tail does.
     fn read_on(&self, pages: &Pages, machine: &Machine, mut seek: Seek) -> Vec<IndexEntry> {
         let mut all = Vec::new();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         loop {
-            let read = pages.read(machine, seek, 3).now_or_never().unwrap().unwrap();
+            let read = runtime.block_on(pages.read(machine, seek, 3)).unwrap();
             let Some(last) = read.last() else { return all };
             seek = Seek::Log(last.log_index + 1);
             all.extend(read);

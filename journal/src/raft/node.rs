@@ -317,7 +317,7 @@ impl Node {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clear();
-        self.disk_needs.note(self.number(), None);
+        self.disk_needs.forget(self.number());
         let raft = self.raft.borrow().clone();
         // Raft waits for what it gave the storage, and that may wait for room.
         self.storage.hurry();

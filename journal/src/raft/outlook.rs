@@ -14,7 +14,7 @@ use super::node::Node;
 use crate::segment::NextBase;
 use redoubt_types::BaseName;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// How often a node looks how much room there is.
@@ -29,17 +29,34 @@ const BESIDES_BYTES: u64 = 1024 * 1024;
 /// The free space below which each journal of a process is short, by its number. They share one disk, so all of them give up their past
 /// when one needs the room.
 #[derive(Clone, Default)]
-pub(crate) struct DiskNeeds(Arc<Mutex<BTreeMap<u64, u64>>>);
+pub(crate) struct DiskNeeds(Arc<Mutex<Needs>>);
+
+#[derive(Default)]
+struct Needs {
+    bytes: BTreeMap<u64, u64>,
+    is_short: bool,
+}
 
 impl DiskNeeds {
-    /// Notes a journal's need, or that it has closed. Returns the largest need.
-    pub(super) fn note(&self, number: u64, bytes: Option<u64>) -> u64 {
-        let mut needs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match bytes {
-            Some(bytes) => needs.insert(number, bytes),
-            None => needs.remove(&number),
-        };
-        needs.values().max().copied().unwrap_or(0)
+    fn needs(&self) -> MutexGuard<'_, Needs> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes a journal's need, and how much is `free` by now.
+    fn note(&self, number: u64, bytes: u64, free: u64) {
+        let mut needs = self.needs();
+        needs.bytes.insert(number, bytes);
+        needs.is_short = needs.bytes.values().any(|bytes| free < *bytes);
+    }
+
+    /// Forgets a journal whose copy is closed.
+    pub(super) fn forget(&self, number: u64) {
+        self.needs().bytes.remove(&number);
+    }
+
+    /// Whether any journal was short at the last look.
+    pub(super) fn is_short(&self) -> bool {
+        self.needs().is_short
     }
 }
 
@@ -131,14 +148,16 @@ impl Node {
             coming: shelf.coming,
         };
         let folds_at = self.config().fold_after.bytes;
-        let outlook = Outlook::of(bases, self.since_base().0, shelf.volume.free, editlog, folds_at);
+        let (since, free) = (self.since_base().0, shelf.volume.free);
+        let outlook = Outlook::of(bases, since, free, editlog, folds_at);
         self.storage.keep_room_for(outlook.next_base);
         let hears_of_commits = self.leading().is_ok() || self.addresses.book().is_led_since(self.env().now());
         let left_over = left_over(shelf.settled, shelf.refused, hears_of_commits);
-        let needed = self
-            .disk_needs
-            .note(self.number(), Some(short_below(outlook.next_base, editlog)));
-        let is_short = shelf.volume.free < needed || self.usage().is_short(bases.newest);
+        // A refused base may be one that never fits. That must not cost the other journals their history.
+        let usual = Outlook::of(Bases { refused: 0, ..bases }, since, free, editlog, folds_at);
+        self.disk_needs
+            .note(self.number(), short_below(usual.next_base, editlog), free);
+        let is_short = outlook.is_short || self.disk_needs.is_short() || self.usage().is_short(bases.newest);
         self.conditions.board().outlook = Outlook {
             left_over,
             is_short,
@@ -183,9 +202,13 @@ mod tests {
     #[test]
     fn h04_a_small_journal_is_short_when_its_large_neighbour_is() {
         let needs = DiskNeeds::default();
-        needs.note(1, Some(10_000));
-        assert_eq!(needs.note(2, Some(5)), 10_000);
-        assert_eq!(needs.note(1, None), 5);
+        needs.note(1, 10_000, 20_000);
+        assert!(!needs.is_short());
+        needs.note(2, 5, 8000);
+        assert!(needs.is_short());
+        needs.forget(1);
+        needs.note(2, 5, 8000);
+        assert!(!needs.is_short());
     }
 
     #[test]

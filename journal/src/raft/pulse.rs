@@ -47,6 +47,7 @@ struct Activity {
     beginning: Offset,
     membership: Option<LogId>,
     quota: Quota,
+    is_disk_short: bool,
 }
 
 /// What a copy remembers from beat to beat.
@@ -260,6 +261,7 @@ impl Node {
                 beginning: state.beginning(),
                 membership: *metrics.membership_config.log_id(),
                 quota: self.usage().quota,
+                is_disk_short: self.disk_needs.is_short(),
             }
         };
         let is_well = is_settled(metrics)

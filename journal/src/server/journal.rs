@@ -113,16 +113,8 @@ pub(super) fn meant(journal: &str) -> &str {
 
 /// Refuses what was meant for another cluster or journal.
 pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
-    let (journal, ours) = (meant(journal), node.journal().as_str());
-    if journal != ours {
-        let why = if !node.journal().is_default() {
-            format!("this stream is for the journal {ours:?}, not {journal:?}")
-        } else if node.state().catalog.journals().is_empty() {
-            format!("there is no journal {journal:?}, only {ours:?}")
-        } else {
-            format!("there is no journal {journal:?}: see redoubt journal list")
-        };
-        return Err(refusal(Reason::UnknownJournal, why));
+    if meant(journal) != node.journal().as_str() {
+        return Err(another_journal(node, meant(journal)));
     }
     let ours = node.identity().cluster.as_ref().map(|c| c.cluster.to_string());
     match ours {
@@ -137,6 +129,31 @@ pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1:
         }
         Some(_) => Ok(()),
     }
+}
+
+/// Refuses a request for `journal` that reached another one. A cell stops when it hears that its journal is unknown, so a node that may
+/// only be late must not say so.
+fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
+    let (ours, catalog) = (node.journal().as_str(), node.state().catalog.clone());
+    let is_listed = catalog
+        .journals()
+        .values()
+        .any(|entry| entry.name.as_str() == journal);
+    let why = match node.role() {
+        _ if !node.journal().is_default() => {
+            format!("this stream is for the journal {ours:?}, not {journal:?}")
+        }
+        "not bootstrapped" => return not_proposed(ProposeError::NotBootstrapped),
+        role if role == "learner" || is_listed => {
+            return refusal(
+                Reason::NotReady,
+                format!("this node has no copy of the journal {journal:?} yet"),
+            );
+        }
+        _ if catalog.journals().is_empty() => format!("there is no journal {journal:?}, only {ours:?}"),
+        _ => format!("there is no journal {journal:?}: see redoubt journal list"),
+    };
+    refusal(Reason::UnknownJournal, why)
 }
 
 pub(super) fn unexpected(verdict: &Verdict) -> v1::Refusal {

@@ -109,7 +109,9 @@ impl Node {
                 (held.config().storage.scrub_bytes_per_second / BASE_CHUNK_BYTES as u64).max(1);
             let pause = Duration::from_secs(1) / u32::try_from(chunks_per_second).unwrap_or(u32::MAX);
             drop(held);
-            env.sleep(every).await;
+            // At random within the second half, so that the journals of a node do not all read at once.
+            env.sleep(every - every / 2048 * (env.random_nonzero() % 1024) as u32)
+                .await;
             let bases = node.upgrade().map(|node| node.bases().held().borrow().clone());
             for base in bases.unwrap_or_default() {
                 for at in (0..base.bytes).step_by(BASE_CHUNK_BYTES) {

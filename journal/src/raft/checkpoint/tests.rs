@@ -346,6 +346,7 @@ proptest! {
             applied: world.last(),
             membership: world.whole.membership.clone(),
             standing,
+            catalog: Default::default(),
         };
         let bytes = checkpoint.encode();
         prop_assert_eq!(Checkpoint::decode(&bytes), Some(checkpoint));

@@ -94,6 +94,8 @@ struct Rules {
     voters: Nodes,
     changes: Vec<Change>,
     terms: u8,
+    /// The length of a log at which members no longer change. Two opposed changes would undo each other for ever.
+    entries: usize,
     /// Old and new voters both count between the two halves of a change.
     joint: bool,
     /// No change is written before the last one is committed.
@@ -257,7 +259,7 @@ impl World {
         if settled && self.writes > 0 {
             append(What::Write, self.writes - 1);
         }
-        if settled && (config_at < committed || !rules.one_at_a_time) {
+        if settled && node.log.len() < rules.entries && (config_at < committed || !rules.one_at_a_time) {
             for change in &rules.changes {
                 if let Some(config) = after(config, change, rules) {
                     append(What::Members(config), self.writes);
@@ -343,6 +345,7 @@ fn replace() -> Rules {
             new: member(3),
         }],
         terms: 2,
+        entries: usize::MAX,
         joint: true,
         one_at_a_time: true,
     }
@@ -356,6 +359,7 @@ fn no_interleaving_of_a_change_of_members_loses_what_was_committed() {
         ..replace()
     };
     let outdated = Rules {
+        entries: 6,
         voters: 0b0011,
         changes: vec![
             Change::Align(vec![member(1), member(2)]),

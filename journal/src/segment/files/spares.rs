@@ -91,6 +91,8 @@ struct State {
     next: u32,
     /// The last attempt to make one failed.
     refused: bool,
+    /// The disk has refused something since there was last plenty of room.
+    was_full: bool,
     /// What is left of the segment that is written to, bytes.
     active_left: u64,
     next_base: NextBase,
@@ -232,7 +234,7 @@ impl Space {
         let mut state = lock(&self.state);
         let number = *state.spares.iter().max_by_key(|(_, filled)| **filled)?.0;
         let filled = state.spares.remove(&number)?;
-        self.tell(&state);
+        self.tell(&mut state);
         self.provider.wake();
         Some(Spare {
             path: self.path(number),
@@ -248,7 +250,7 @@ impl Space {
             self.provider.wake();
         }
         state.active_left = left;
-        self.tell(&state);
+        self.tell(&mut state);
     }
 
     /// Has the disk set aside all that a segment needs.
@@ -369,7 +371,7 @@ impl Space {
         }
         state.is_starved = true;
         self.provider.wake();
-        self.tell(&state);
+        self.tell(&mut state);
         let woken = self.taken.wait_timeout(state, ASK_AGAIN);
         let (mut state, _) = woken.unwrap_or_else(std::sync::PoisonError::into_inner);
         state.is_claimed = state.waits;
@@ -382,10 +384,10 @@ impl Space {
         state.is_claimed = false;
         state.is_starved = false;
         self.provider.wake();
-        self.tell(&state);
+        self.tell(&mut state);
     }
 
-    fn tell(&self, state: &State) {
+    fn tell(&self, state: &mut State) {
         let in_hand = self.in_hand(state);
         // One may be missing for the moment that it takes to make another.
         let complete = state.spares.len() + 1 >= self.wanted();
@@ -399,9 +401,12 @@ impl Space {
             Room::None
         };
         let changed = self.room.send_if_modified(|r| std::mem::replace(r, room) != room);
+        let was_full = state.was_full;
+        state.was_full = room != Room::Plenty && (was_full || state.refused || state.is_starved);
         if changed {
             match room {
-                Room::Plenty => tracing::info!("there is room on the disk again"),
+                Room::Plenty if was_full => tracing::info!("there is room on the disk again"),
+                Room::Plenty => {}
                 _ if state.is_starved => {
                     tracing::error!("the disk is full: nothing is written until there is room");
                 }

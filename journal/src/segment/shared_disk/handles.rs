@@ -7,16 +7,23 @@
 use crate::segment::mutex::lock;
 use crate::workers::Duty;
 use redoubt_env::Env;
-use redoubt_env::files::{File, Files, Mode};
+use redoubt_env::files::{File, Mode};
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+/// The system, or this process, has no file descriptor left.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
+/// How long a file waits for one. Long enough for the other journals to close theirs.
+const DESCRIPTOR_PATIENCE: Duration = Duration::from_secs(30);
+const OPEN_AGAIN: Duration = Duration::from_millis(100);
+
 /// All handles that are not detached.
 pub(super) struct Handles {
-    files: Arc<dyn Files>,
+    env: Env,
     /// Never held during I/O, or while waiting for a handle: all journals share it.
     by_path: Mutex<BTreeMap<PathBuf, Vec<Weak<Handle>>>>,
     closer: Duty,
@@ -45,7 +52,7 @@ type Detached = Vec<(PathBuf, Arc<Handle>)>;
 impl Handles {
     pub(super) fn new(env: &Env, close_every: Duration) -> io::Result<Arc<Self>> {
         let handles = Arc::new(Handles {
-            files: env.files().clone(),
+            env: env.clone(),
             by_path: Mutex::default(),
             closer: Duty::new(env),
             close_every,
@@ -115,9 +122,22 @@ impl Handles {
             return Ok(file.clone());
         }
         let path = descriptor.path.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let file = self.files.open(path, Mode::Write)?;
+        let file = self.open_patiently(path)?;
         self.closer.wake_within(self.close_every);
         Ok(descriptor.file.insert(file).clone())
+    }
+
+    /// Waits out a shortage of file descriptors. An error would be a failed write, which closes the journal's copy.
+    fn open_patiently(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let until = self.env.now().plus(DESCRIPTOR_PATIENCE);
+        loop {
+            match self.env.files().open(path, Mode::Write) {
+                Err(e) if matches!(e.raw_os_error(), Some(ENFILE | EMFILE)) && self.env.now() < until => {
+                    self.env.block(OPEN_AGAIN)
+                }
+                opened => return opened,
+            }
+        }
     }
 
     /// Closes the files that were not used since the last call. Returns how many stay open.

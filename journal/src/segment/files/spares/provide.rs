@@ -84,7 +84,7 @@ impl Space {
         state.spares.insert(number, self.segment_bytes);
         // With all of them there is nothing that the disk could refuse.
         state.refused &= state.spares.len() < self.wanted();
-        self.tell(&state);
+        self.tell(&mut state);
         Ok(true)
     }
 
@@ -129,13 +129,13 @@ impl Space {
             Ok(()) => {
                 state.spares.insert(number, 0);
                 state.refused = false;
-                self.tell(&state);
+                self.tell(&mut state);
                 Ok(true)
             }
             Err(e) => {
                 // Whatever it was that the disk refused, it can't be relied on for more.
                 state.refused = true;
-                self.tell(&state);
+                self.tell(&mut state);
                 // What is half made may hold the last blocks there are.
                 match self.files.remove(&path) {
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),

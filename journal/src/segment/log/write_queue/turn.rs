@@ -43,9 +43,8 @@ impl Turn<'_> {
     fn op(&mut self, slot: &mut Option<Io>, op: Op) {
         let failed = self.core.failed.borrow().clone();
         let op = match op {
-            Op::Close(done) if slot.is_none() && failed.is_none() => {
-                return self.answers.push((done, Ok(())));
-            }
+            // Also after a failure: the process may go on, and the upkeep must end.
+            Op::Close(done) if slot.is_none() || failed.is_some() => return self.close(slot, done),
             op => op,
         };
         let (Some(io), None) = (slot.as_mut(), &failed) else {

@@ -3,9 +3,10 @@
 use super::ledger::payload;
 use super::load::{append, new_writer};
 use super::{SMALL, SOON};
-use redoubt_client::AppendError;
+use redoubt_client::{Reason, WriterError};
+use redoubt_proto::v1::{self, append_response::Outcome, journal_client::JournalClient};
 use redoubt_tests::{NodeSet, eventually, served};
-use redoubt_types::JournalName;
+use redoubt_types::{ClusterId, JournalName, WallTime, payload_crc};
 use std::time::Duration;
 
 async fn assert_every_node_holds(nodes: &NodeSet, journal: &str, sequences: &[u64]) {
@@ -16,6 +17,46 @@ async fn assert_every_node_holds(nodes: &NodeSet, journal: &str, sequences: &[u6
             expected,
             "{journal} on node {node}"
         );
+    }
+}
+
+/// Sends each node an append that is right in everything but its cluster id.
+async fn assert_appends_are_refused(nodes: &NodeSet, journal: &str, cluster: ClusterId) {
+    let (now, bytes) = (
+        nodes.client(journal).describe(SOON).await.unwrap(),
+        payload(journal, 8, 0),
+    );
+    let request = v1::AppendRequest {
+        cluster_id: cluster.to_string(),
+        journal: journal.to_owned(),
+        entry: Some(v1::Entry {
+            epoch: now.writer.epoch.unwrap().get(),
+            replid: now.lineage.last().replid.to_string(),
+            start: now.position.tail.get(),
+            chain: now.position.tail_chain.get(),
+            payload_crc: payload_crc(&bytes),
+            payload: bytes,
+            captured_wall_ms: 1,
+        }),
+        ..Default::default()
+    };
+    for node in 0..3 {
+        let mut client = JournalClient::connect(format!("http://{}", nodes.address(node)))
+            .await
+            .unwrap();
+        let answers = client.append(futures_util::stream::iter([request.clone()])).await;
+        match answers
+            .unwrap()
+            .into_inner()
+            .message()
+            .await
+            .unwrap()
+            .unwrap()
+            .outcome
+        {
+            Some(Outcome::Refused(refusal)) if refusal.reason() == v1::Reason::WrongCluster => {}
+            other => panic!("node {node} answered {other:?}"),
+        }
     }
 }
 
@@ -32,8 +73,9 @@ async fn journals_are_created_and_deleted_while_a_node_is_down() {
     let mut nodes = NodeSet::start(SMALL).await;
     nodes.create(&["gone", "again"]).await;
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;
-    // The old writer has the epoch and the offset that the new journal will have.
-    let mut old_writer = new_writer(&nodes.client("again")).await;
+    let old_client = nodes.client("again");
+    let mut old_writer = new_writer(&old_client).await;
+    let old = old_client.describe(SOON).await.unwrap();
     append(&mut old_writer, "again", 0).await.unwrap();
     let mut old_dirs = Vec::new();
     for node in 0..3 {
@@ -65,9 +107,26 @@ async fn journals_are_created_and_deleted_while_a_node_is_down() {
 
     // This node returns with the deleted journal, which it may have led.
     nodes.start_node(2);
-    let late = append(&mut old_writer, "again", 1).await;
-    assert!(matches!(late, Err(AppendError::Refused { .. })), "{late:?}");
+    old_writer.push(payload("again", 1, 0), WallTime::from_ms(1));
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    let renewed = old_client
+        .renew(old.writer.epoch.unwrap(), old.writer.holder.unwrap(), SOON)
+        .await;
+    assert!(
+        matches!(
+            renewed,
+            Err(WriterError::Refused {
+                reason: Reason::WrongCluster,
+                ..
+            })
+        ),
+        "{renewed:?}"
+    );
+    assert_appends_are_refused(&nodes, "again", old.cluster).await;
+    assert!(!matches!(
+        futures_util::FutureExt::now_or_never(old_writer.next()),
+        Some(Ok(_))
+    ));
     let listed: Vec<String> = nodes
         .list(2)
         .await

@@ -103,12 +103,12 @@ async fn idle_journals_hold_no_threads_and_no_open_files() {
             .await
             .unwrap();
     }
-    // One thread or file for each journal that a node leads would exceed this.
-    let slack = MORE as usize / 3 - 1;
+    // One thread or file for each journal would exceed these. The metadata stores start nine threads at their first use.
+    let (more_threads, more_files) = (12, 6);
     eventually("nodes at rest", SOON, || async {
         let now = usage();
         let is_level = |(now, before): (&Usage, &Usage)| {
-            now.threads <= before.threads + slack && now.open_files <= before.open_files + slack
+            now.threads <= before.threads + more_threads && now.open_files <= before.open_files + more_files
         };
         now.iter()
             .zip(&before)

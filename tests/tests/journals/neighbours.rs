@@ -91,8 +91,8 @@ async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64
             "{written} bytes passed a quota of {quota_bytes}"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let copy = nodes.listed(0, journal).await?.copy.ok_or("the copy is closed")?;
-        let is_full = copy.condition == "low" && flood.acknowledged() == before;
+        let copy = nodes.listed(1, journal).await?.copy.ok_or("the copy is closed")?;
+        let is_full = copy.disk_bytes >= quota_bytes && flood.acknowledged() == before;
         is_full.then_some(()).ok_or(format!("{copy:?}"))
     })
     .await;
@@ -101,7 +101,7 @@ async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64
 #[tokio::test]
 async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     let nodes = NodeSet::start(SMALL).await;
-    // The numbers 1, 4 and 7 are led by the same node.
+    // The numbers 1, 4 and 7 are led by node 1.
     nodes
         .create(&[BYSTANDER, "b", "c", "full", "e", "f", "limited"])
         .await;
@@ -119,7 +119,7 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     fills_up(&nodes, "full", &flood, disk).await;
     bystander.assert_undisturbed(&nodes).await;
 
-    let raised = disk + disk / 2;
+    let raised = disk + disk / 4;
     nodes.set_quota("full", Some(raised), None).await;
     flood.progress().await;
     fills_up(&nodes, "full", &flood, raised).await;

@@ -2,6 +2,9 @@
 //!
 //! `stored/format-N.tar.gz` has the data directories of three nodes, and an archive, as the first release with format N left them: values of
 //! all types, a base, a failover behind it, and with them the dataset that was theirs, as `redoubt export` gave it then.
+//!
+//! `stored/named-journals.tar.gz` has three nodes with a catalog: `shop` with a quota, a base and writes after it, the deleted `gone`, and
+//! the empty `blog`. `default` was compacted before `blog` was created. The dataset is that of `shop`.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -123,4 +126,35 @@ async fn a_directory_of_format_1_gets_named_journals_and_keeps_its_data() {
     }
     nodes.run(&["verify"]).await;
     assert_exports(&["--endpoints", &nodes.endpoints()], nodes.dir()).await;
+}
+
+#[tokio::test]
+async fn stored_named_journals_open_whole() {
+    let nodes = open("named-journals");
+    nodes.create(&["next"]).await;
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    for node in 0..3 {
+        let listed = nodes.list(node).await.unwrap();
+        let found: Vec<_> = listed
+            .iter()
+            .map(|l| (l.name.as_str(), l.number, l.quota.and_then(|q| q.disk_bytes)))
+            .collect();
+        assert_eq!(
+            found,
+            [
+                ("default", 0, None),
+                ("shop", 1, Some(64 << 20)),
+                ("blog", 3, None),
+                ("next", 4, None)
+            ]
+        );
+    }
+    nodes.spread().await;
+    nodes.run(&["verify", "--journal", "shop"]).await;
+    assert_exports(
+        &["--endpoints", &nodes.endpoints(), "--journal", "shop"],
+        nodes.dir(),
+    )
+    .await;
+    take_over_and_write(&nodes.client("blog"), b"key", b"value").await;
 }

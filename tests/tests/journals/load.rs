@@ -2,10 +2,10 @@
 
 use super::SOON;
 use super::ledger::{Ledger, payload};
-use redoubt_client::{AppendStart, Appender, Client, TailEvent};
+use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
 use redoubt_env::Env;
 use redoubt_tests::{NodeSet, eventually, served};
-use redoubt_types::{HolderId, Offset, WallTime};
+use redoubt_types::{HolderId, Offset, RunId, WallTime};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -123,6 +123,14 @@ pub(super) async fn new_writer(client: &Client) -> Appender {
         client.acquire(holder, "test", Duration::from_secs(1), SOON)
     })
     .await;
+    // Without a session, a cell would take the journal for an adoption that has not finished.
+    let session = Session {
+        epoch: grant.epoch,
+        run_id: RunId::from_random([8; 20]),
+        at: grant.position.tail,
+        server: "redis 7.0.0".into(),
+    };
+    client.record_session(&session, SOON).await.unwrap();
     client.appender(AppendStart {
         epoch: grant.epoch,
         replid: grant.lineage.last().replid,

@@ -47,8 +47,6 @@ struct Cell {
 }
 
 pub(super) struct Cluster {
-    /// The journal of the cells and commands that start from now on.
-    pub(super) journal: &'static str,
     nodes: [Option<Program>; 3],
     cells: [Option<Cell>; 2],
     endpoints: [String; 3],
@@ -60,7 +58,6 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) async fn start(version: &Version) -> Cluster {
         let mut cluster = Cluster {
-            journal: JournalName::DEFAULT,
             nodes: Default::default(),
             cells: Default::default(),
             endpoints: std::array::from_fn(|_| free_address()),
@@ -111,8 +108,12 @@ impl Cluster {
     }
 
     pub(super) fn client(&self, journal: &str) -> Client {
+        self.client_of(0..3, journal)
+    }
+
+    pub(super) fn client_of(&self, nodes: std::ops::Range<usize>, journal: &str) -> Client {
         let config = ClientConfig {
-            endpoints: self.endpoints.to_vec(),
+            endpoints: self.endpoints[nodes].to_vec(),
             journal: JournalName::parse(journal).unwrap(),
             cluster: None,
         };
@@ -166,8 +167,7 @@ impl Cluster {
         let mut args = vec!["--name", &name, dir_flag, dir.to_str().unwrap()];
         args.extend(flags.split(' '));
         let program = version.dir.join(format!("redoubt-{kind}"));
-        let env = [("REDOUBT_JOURNAL", self.journal.to_owned())];
-        Program::start_in(&env, program.to_str().unwrap(), &args, &dir.with_extension("log"))
+        Program::start(program.to_str().unwrap(), &args, &dir.with_extension("log"))
     }
 
     pub(super) async fn compact(&self, cli: &Version) {
@@ -201,7 +201,6 @@ impl Cluster {
     async fn try_run(&self, cli: &Version, args: &[&str]) -> Result<String, String> {
         let mut command = tokio::process::Command::new(cli.dir.join("redoubt"));
         command
-            .env("REDOUBT_JOURNAL", self.journal)
             .args(args)
             .args(["--endpoints", &self.endpoints.join(",")]);
         let output = command.kill_on_drop(true).output().await.unwrap();

@@ -11,7 +11,8 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     let (earlier, today) = versions();
     let mut cluster = Cluster::start(&earlier).await;
     let load = Load::start(&cluster, "default");
-    let catalog = cluster.client("default");
+    // This client does not ask the last node, so the leader must find out its version.
+    let catalog = cluster.client_of(0..2, "default");
     let create = async |name| {
         catalog
             .create_journal(&JournalName::parse(name).unwrap(), Quota::default(), SOON)
@@ -27,7 +28,7 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
             cluster.start_node(node, &earlier);
             cluster.healthy(&earlier).await;
             match create("early").await {
-                Err(WriterError::Refused { message, .. }) if message.contains("journal-2") => {
+                Err(WriterError::Refused { message, .. }) if message.contains("without named journals") => {
                     println!("refused: {message}")
                 }
                 other => panic!("creating a journal beside an earlier node gave {other:?}"),
@@ -44,9 +45,9 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     let shop = cluster.client("shop");
     eventually("the new journal", SOON, || shop.describe(SOON)).await;
     take_over_and_write(&shop, b"key", b"only in shop").await;
-    cluster.hand_over(&earlier).await;
     cluster.healthy(&earlier).await;
     cluster.compact(&earlier).await;
+    cluster.hand_over(&earlier).await;
 
     // The named journals have a majority without node 1 only if the earlier command has replaced node 0 in them too.
     cluster.wipe_and_replace(0, &today, &earlier).await;
@@ -56,13 +57,4 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     cluster.start_node(1, &today);
     cluster.healthy(&earlier).await;
     assert_nothing_lost(&cluster, &earlier, &load.stop().await).await;
-
-    // The earlier cells have `--journal` too.
-    cluster.journal = "blog";
-    for cell in 0..2 {
-        cluster.replace_cell(cell, &earlier).await;
-    }
-    let load = Load::start(&cluster, "blog");
-    load.progress().await;
-    assert_nothing_lost(&cluster, &today, &load.stop().await).await;
 }

@@ -162,7 +162,7 @@ async fn force(
     let (dir, survivor) = (&asked.dirs[0], &survivors[0]);
     let is_done = survivor.is_alone() && !view.journals.iter().any(NamedJournal::is_pending);
     if !is_done {
-        let doubts = refuse_needless(env, survivor).await?;
+        let doubts = refuse_needless(env, survivor, &view.journals).await?;
         refuse_damaged(dir, survivor)?;
         view.journals.iter().try_for_each(NamedJournal::refuse_damaged)?;
         if !asked.accept_loss {
@@ -274,8 +274,23 @@ fn refused(dir: &Path, error: &SurvivorError) -> Failure {
 ///
 /// Lost is a member only where nothing accepts a connection. What does may be the member, and only not talk to this program: it repairs its log,
 /// or wants a certificate.
-async fn refuse_needless(env: &Env, survivor: &Survivor) -> Result<Vec<String>, Failure> {
-    let asked = survivor.members.iter().map(|(id, peer, _)| async move {
+async fn refuse_needless(
+    env: &Env,
+    survivor: &Survivor,
+    named: &[NamedJournal],
+) -> Result<Vec<String>, Failure> {
+    // A named journal may still have members that `default` has let go.
+    let mut members: Vec<_> = survivor.members.iter().collect();
+    for member in named
+        .iter()
+        .filter_map(NamedJournal::survivor)
+        .flat_map(|copy| &copy.members)
+    {
+        if !members.iter().any(|known| known.1.address == member.1.address) {
+            members.push(member);
+        }
+    }
+    let asked = members.into_iter().map(|(id, peer, _)| async move {
         let at = format!("{} at {}", peer.name, peer.address);
         match env
             .timeout(ACCEPTS_WITHIN, env.net().connect(&peer.address))

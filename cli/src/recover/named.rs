@@ -23,6 +23,8 @@ pub(super) struct NamedJournal {
     furthest: Option<String>,
     /// Why the first directory can't bring it back.
     lost: Option<String>,
+    /// Why copies in the other directories can't be compared.
+    unreadable: Vec<String>,
     new_cluster: Option<String>,
     /// The first directory's copy, unless the journal is lost.
     #[serde(skip)]
@@ -50,18 +52,26 @@ pub(super) fn read_all(
 }
 
 /// What a copy holds, or why it is of no use.
-type ReadCopy = Result<(NamedCopy, Survivor), String>;
+type ReadCopy = Result<(NamedCopy, Survivor), Unusable>;
+
+enum Unusable {
+    /// It holds no write.
+    Absent(&'static str),
+    /// It may hold writes that no other directory has.
+    Unreadable(String),
+}
+
+const NEVER_JOINED: Unusable = Unusable::Absent("this node's copy never joined it");
 
 fn read_copy(copy: Option<NamedCopy>) -> ReadCopy {
-    const NEVER_JOINED: &str = "this node's copy never joined it";
-    let copy = copy.ok_or("this node has no copy of it")?;
+    let copy = copy.ok_or(Unusable::Absent("this node has no copy of it"))?;
     match read(&copy.env, &copy.dir) {
         Ok(survivor) if survivor.began_as.is_some() || !survivor.damage.is_empty() => Ok((copy, survivor)),
-        Ok(_) | Err(SurvivorError::NoCluster) => Err(NEVER_JOINED.to_owned()),
+        Ok(_) | Err(SurvivorError::NoCluster) => Err(NEVER_JOINED),
         Err(SurvivorError::Open(OpenError::Io { source, .. })) if source.kind() == ErrorKind::NotFound => {
-            Err(NEVER_JOINED.to_owned())
+            Err(NEVER_JOINED)
         }
-        Err(error) => Err(refused(&copy.dir, &error).to_string()),
+        Err(error) => Err(Unusable::Unreadable(refused(&copy.dir, &error).to_string())),
     }
 }
 
@@ -77,7 +87,14 @@ impl NamedJournal {
             .flatten()
             .map(|(copy, survivor)| Directory::of(&copy.dir, survivor))
             .collect();
-        let own = copies.into_iter().next().transpose();
+        let mut copies = copies.into_iter();
+        let own = copies.next().transpose();
+        let unreadable = copies.filter_map(|copy| match copy {
+            Err(Unusable::Unreadable(why)) => Some(format!(
+                "a copy of journal {name} may have more, and can't be read: {why}"
+            )),
+            _ => None,
+        });
         NamedJournal {
             name: name.to_string(),
             directories,
@@ -85,7 +102,11 @@ impl NamedJournal {
             furthest: furthest(&survivors)
                 .ok()
                 .map(|best| dirs[best].display().to_string()),
-            lost: own.as_ref().err().cloned(),
+            lost: own.as_ref().err().map(|why| match why {
+                Unusable::Absent(why) => (*why).to_owned(),
+                Unusable::Unreadable(why) => why.clone(),
+            }),
+            unreadable: unreadable.collect(),
             new_cluster: None,
             own: own.ok().flatten(),
         }
@@ -94,6 +115,11 @@ impl NamedJournal {
     /// The first directory's copy, if it still needs the lost nodes.
     fn pending(&self) -> Option<&(NamedCopy, Survivor)> {
         self.own.as_ref().filter(|(_, survivor)| !survivor.is_alone())
+    }
+
+    /// What the first directory holds, if it still needs the lost nodes.
+    pub(super) fn survivor(&self) -> Option<&Survivor> {
+        self.pending().map(|(_, survivor)| survivor)
     }
 
     pub(super) fn is_pending(&self) -> bool {
@@ -107,7 +133,7 @@ impl NamedJournal {
             .directories
             .iter()
             .find(|copy| NamedCopy::data_dir_of(copy.path.as_ref()) == Some(dir));
-        own.map(end) == self.directories.iter().map(end).max()
+        self.unreadable.is_empty() && own.map(end) == self.directories.iter().map(end).max()
     }
 
     pub(super) fn refuse_damaged(&self) -> Result<(), Failure> {
@@ -138,7 +164,7 @@ impl NamedJournal {
                 format!("journal {name} lacks its base {base}: copy its two files from another node")
             }),
         ];
-        losses.into_iter().flatten()
+        losses.into_iter().flatten().chain(self.unreadable.clone())
     }
 
     /// Makes the copy a cluster of its own, unless it is one already.
@@ -157,6 +183,7 @@ impl NamedJournal {
 
     pub(super) fn print_copies(&self, compares: bool) {
         self.directories.iter().for_each(print);
+        self.unreadable.iter().for_each(|why| output::line(why));
         if let Some(dir) = self.furthest.as_ref().filter(|_| compares) {
             output::line(&format!("journal {}: {dir} lost least", self.name));
         }

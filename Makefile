@@ -24,7 +24,7 @@ FOLD_KILLS ?= 100
 ADOPT_KEYS ?= 1000000
 # How many journals `make journals` writes to, and how many faults it injects.
 JOURNALS ?= 100
-JOURNALS_ROUNDS ?= 15
+JOURNALS_ROUNDS ?= 25
 # The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
 FROM ?= ab4c7f6
 RELEASE ?= HEAD

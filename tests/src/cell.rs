@@ -8,7 +8,8 @@ pub struct Cell {
     /// The proxy's port.
     pub port: u16,
     replay_port: u16,
-    _proxy: Program,
+    /// The proxy.
+    pub proxy: Program,
     _server: Server,
     _replay: Program,
     // Dropped last: the programs of a failed test print their logs from it.
@@ -43,7 +44,7 @@ impl Cell {
         Cell {
             port,
             replay_port,
-            _proxy: start(
+            proxy: start(
                 "redoubt-proxy",
                 port,
                 &["--upstream", &upstream, "--replay", &feed],

@@ -1,6 +1,7 @@
 //! One set of nodes carries many journals, and each keeps its guarantees whatever happens to the others.
 
 mod catalog;
+mod cells;
 mod chaos;
 mod leaders;
 mod ledger;

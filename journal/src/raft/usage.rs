@@ -84,10 +84,10 @@ impl Node {
         }
     }
 
-    /// Measures what the journal takes of the disk, if that is due.
+    /// Measures what the journal takes of the disk, if that is due or writes wait for it.
     pub(super) async fn measure_disk(&self) -> io::Result<()> {
         let (before, began) = (*self.usage(), self.env().now());
-        if began < before.measure_at {
+        if began < before.measure_at && before.admits_data().is_ok() {
             return Ok(());
         }
         let editlogs = self.editlogs_bytes().await?;

@@ -7,11 +7,15 @@
 //!
 //! Promises that nobody is passed on twice: a cell that does not serve, and is told the word, says so and closes. It has to have read a
 //! client's first bytes for that, which costs nothing, since a client always speaks first.
+//!
+//! Another journal's cell may have taken a dead writer's address. So a cell of a named journal first says that name, and passes nobody on
+//! unless the other proxy confirms it.
 
 use super::{Arrival, Common, TOO_MANY, turn_away};
 use crate::cells::whereabouts::{Elsewhere, Whereabouts};
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
+use redoubt_types::JournalName;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
 use std::io;
 use std::net::SocketAddr;
@@ -24,6 +28,8 @@ use tokio::sync::watch;
 const WORD: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
 /// What a cell that does not serve says to that.
 const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
+/// What a proxy says to the name of its own journal. No server does.
+const SAME_JOURNAL: &[u8] = b"+SAME-JOURNAL\r\n";
 /// Bytes of an answer to the word at most.
 const ANSWER_BYTES_MAX: usize = 1024;
 /// How long a connection to a cell that serves no more is kept: it may still get answers.
@@ -39,15 +45,37 @@ pub(super) enum Passed {
     Back(Arrival),
 }
 
+/// What a cell of `journal` says before the word. `None` for `default`, whose cells may run an earlier version.
+pub(super) fn introduction(journal: &JournalName) -> Option<Vec<u8>> {
+    let text = format!("REDOUBT-JOURNAL-{journal}");
+    (!journal.is_default()).then(|| format!("*2\r\n$4\r\nECHO\r\n${}\r\n{text}\r\n", text.len()).into_bytes())
+}
+
+/// Reads until it is clear whether `input` begins with `expected`. `None` when the other side is gone.
+async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &[u8]) -> Option<bool> {
+    while input.len() < expected.len() && expected.starts_with(input) {
+        input.reserve(CLIENT_READ_BYTES_MIN);
+        conn.read_buf(input).await.ok().filter(|read| *read > 0)?;
+    }
+    Some(input.starts_with(expected))
+}
+
+/// Confirms the `introduction` of a cell of the same named journal. `None` when the client is gone, or is a cell of `default`.
+pub(super) async fn hear_introduction(
+    common: &Common,
+    arrival: &mut Arrival,
+    introduction: &[u8],
+) -> Option<()> {
+    if !begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
+        return hear_first(common, arrival).await;
+    }
+    arrival.input.advance(introduction.len());
+    arrival.conn.write_all(SAME_JOURNAL).await.ok()
+}
+
 /// Reads what a client says first. `None` when it is gone, or is a cell that was told so.
 pub(super) async fn hear_first(common: &Common, arrival: &mut Arrival) -> Option<()> {
-    while arrival.input.is_empty() || (arrival.input.len() < WORD.len() && WORD.starts_with(&arrival.input)) {
-        arrival.input.reserve(CLIENT_READ_BYTES_MIN);
-        if !matches!(arrival.conn.read_buf(&mut arrival.input).await, Ok(1..)) {
-            return None;
-        }
-    }
-    if arrival.input.starts_with(WORD) {
+    if begins_with(&mut arrival.conn, &mut arrival.input, WORD).await? {
         let told = arrival.conn.write_all(STANDBY);
         // Whatever becomes of it: the other side closes too.
         let _ = common.env.timeout(CLIENT_LINGER, told).await;
@@ -129,14 +157,21 @@ async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<d
     if common.options.proxy_protocol || peer_port.is_some() {
         conn.write_all(header_of(peer).as_bytes()).await?;
     }
-    conn.write_all(WORD).await?;
+    let introduction = common.introduction.as_deref();
+    conn.write_all(&[introduction.unwrap_or_default(), WORD].concat())
+        .await?;
     let mut answer = BytesMut::with_capacity(ANSWER_BYTES_MAX);
+    if introduction.is_some() {
+        match begins_with(&mut conn, &mut answer, SAME_JOURNAL).await {
+            Some(true) => answer.advance(SAME_JOURNAL.len()),
+            Some(false) if is_full(&answer) => {}
+            Some(false) => return Err(io::Error::other("it is no cell of this journal")),
+            None => return Err(io::Error::other("it closed the connection")),
+        }
+    }
     // However long: a cell that is about to serve keeps it waiting like any client.
     loop {
-        if answer
-            .strip_prefix(b"-")
-            .is_some_and(|said| said.starts_with(TOO_MANY.as_bytes()))
-        {
+        if is_full(&answer) {
             // That is for the client.
             return Ok((conn, answer));
         }
@@ -147,6 +182,13 @@ async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<d
             return Err(io::Error::other("it closed the connection"));
         }
     }
+}
+
+/// Whether the other cell has refused the connection for want of a place.
+fn is_full(answer: &[u8]) -> bool {
+    answer
+        .strip_prefix(b"-")
+        .is_some_and(|said| said.starts_with(TOO_MANY.as_bytes()))
 }
 
 /// The header that a load balancer would send for a client.

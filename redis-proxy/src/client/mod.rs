@@ -43,6 +43,7 @@ use protocol::Protocol;
 use redoubt_env::net::{Conn, Listener};
 use redoubt_env::{Env, Task};
 use redoubt_security::PacedLog;
+use redoubt_types::JournalName;
 use redoubt_types::limits::{ACCEPT_PAUSE, ARRIVALS_MAX, CLIENT_LINGER};
 use shared::{Names, Worker};
 use std::pin::pin;
@@ -73,6 +74,8 @@ pub struct Options {
     pub proxy_protocol: bool,
     /// How other cells are reached over TLS; `None`: at their plain port.
     pub peer_port: Option<PeerPort>,
+    /// The journal whose cells clients may be passed on to.
+    pub journal: JournalName,
 }
 
 impl From<&Config> for Options {
@@ -85,6 +88,7 @@ impl From<&Config> for Options {
             clean_reads: config.clean_reads,
             proxy_protocol: config.proxy_protocol,
             peer_port: None,
+            journal: config.journal.clone(),
         }
     }
 }
@@ -99,6 +103,8 @@ struct Common {
     draining: watch::Receiver<bool>,
     /// Begins every marker's name; random per process, so that no client can guess it.
     marker_prefix: Arc<str>,
+    /// What the cells of a named journal say to each other first.
+    introduction: Option<Vec<u8>>,
     /// The way to the present session's worker.
     door: watch::Sender<Option<mpsc::Sender<Arrival>>>,
     /// Places for connections that clients who share have of their own.
@@ -155,6 +161,7 @@ pub async fn serve(
         options: options.clone(),
         draining,
         marker_prefix,
+        introduction: forward::introduction(&options.journal),
         door: watch::Sender::new(None),
         own: Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS))),
         log: PacedLog::new(&env),
@@ -296,6 +303,13 @@ async fn session_of(serving: &mut watch::Receiver<Option<Arc<Session>>>) -> Opti
 
 /// Serves a client here, or has it served where that is done.
 async fn serve_one(common: Arc<Common>, mut arrival: Arrival) {
+    if let Some(introduction) = &common.introduction {
+        tokio::select! {
+            biased; // what has arrived is still answered
+            heard = forward::hear_introduction(&common, &mut arrival, introduction) => if heard.is_none() { return },
+            () = asked_to_drain(&common) => return,
+        }
+    }
     let mut until = common.env.now().plus(common.options.release_deadline);
     let mut is_heard = false;
     loop {

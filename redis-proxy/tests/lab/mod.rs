@@ -209,6 +209,7 @@ impl Lab {
             clean_reads: plan.clean_reads,
             proxy_protocol: false,
             peer_port: None,
+            journal: Default::default(),
         };
         // The only cell there is.
         let (_, whereabouts) = watch::channel(Whereabouts::new(HolderId::new(1).unwrap(), None));

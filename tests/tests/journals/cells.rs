@@ -1,0 +1,42 @@
+//! Cells of several journals share hosts, and a client of one never reaches the master of another.
+
+use super::{SMALL, SOON};
+use redoubt_tests::{Cell, NodeSet, Raw, eventually};
+use redoubt_types::HolderId;
+
+#[tokio::test]
+async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_address() {
+    let nodes = NodeSet::start(SMALL).await;
+    nodes.create(&["orders", "order"]).await;
+    let serving = Cell::start(&nodes, "orders").await;
+    serving.serves().await;
+    let standby = Cell::start(&nodes, "orders").await;
+    standby.serves().await;
+
+    for journal in ["order", "default"] {
+        // This journal's writer is dead, and had the address where `orders` serves now.
+        let (address, holder) = (format!("127.0.0.1:{}", serving.port), HolderId::new(1).unwrap());
+        nodes
+            .client(journal)
+            .acquire_at(holder, ("dead", &address), 10 * SOON, SOON)
+            .await
+            .unwrap();
+        let stranger = Cell::start(&nodes, journal).await;
+        eventually("a proxy that listens", SOON, || {
+            tokio::net::TcpStream::connect(("127.0.0.1", stranger.port))
+        })
+        .await;
+        let mut client = Raw::connect(stranger.port).await;
+        client.send(&[b"SET", b"stray", b"1"]).await;
+        eventually("a refusal by the other cell", SOON, || async {
+            let log = stranger.proxy.log();
+            log.contains("clients can't be passed on to dead")
+                .then_some(())
+                .ok_or(log)
+        })
+        .await;
+    }
+    let mut client = Raw::connect(standby.port).await;
+    client.send(&[b"DBSIZE"]).await;
+    client.expect(":0\r\n", SOON).await;
+}

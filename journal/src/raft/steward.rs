@@ -53,7 +53,10 @@ impl Node {
     ) -> Result<(), ProposeError> {
         let mine = self.condition();
         let has_room = match command {
-            Command::Append(_) => return self.admits_data(raft, term),
+            Command::Append(entry) => {
+                self.usage().at(entry.start).admits_data()?;
+                return self.admits_data(raft, term);
+            }
             // Both give the disk room.
             Command::Base(_) | Command::Catalog(CatalogChange::Delete(_)) => {
                 mine < Condition::Full || self.storage.has_last_room(0)

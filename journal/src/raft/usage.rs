@@ -3,7 +3,7 @@
 use super::config::ProposeError;
 use super::node::Node;
 use crate::workers;
-use redoubt_types::{BootTime, Quota};
+use redoubt_types::{BootTime, Offset, Quota};
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,8 +26,9 @@ pub struct Usage {
     pub editlogs_bytes: u64,
     /// Editlogs and bases, as last measured.
     measured_bytes: u64,
-    /// Proposed since the measurement began.
-    added_bytes: u64,
+    /// The pending end when that measurement began.
+    measured_end: Option<Offset>,
+    tail: Offset,
     measure_at: BootTime,
     /// When everything proposed so far would have been appended at the quota's rate.
     paid_at: BootTime,
@@ -36,7 +37,13 @@ pub struct Usage {
 impl Usage {
     /// Bytes of editlogs and bases on this node.
     pub fn disk_bytes(&self) -> u64 {
-        self.measured_bytes + self.added_bytes
+        let added = self.measured_end.and_then(|end| self.tail.since(end));
+        self.measured_bytes.saturating_add(added.unwrap_or(0))
+    }
+
+    /// What the use will be once the stream has reached `tail`. So an append also counts those that are under way before it.
+    pub(super) fn at(self, tail: Offset) -> Usage {
+        Usage { tail, ..self }
     }
 
     /// Refuses data at the disk quota. Leases and bases are never refused: a new base is what frees space.
@@ -59,9 +66,8 @@ impl Usage {
         self.paid_at.since(now).saturating_sub(BURST)
     }
 
-    /// Counts an append.
+    /// Counts an append against the rate.
     pub(super) fn add(&mut self, bytes: u64, now: BootTime) {
-        self.added_bytes += bytes;
         if let Some(rate) = self.quota.bytes_per_second {
             let takes = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate.max(1));
             self.paid_at = self.paid_at.max(now).plus(takes);
@@ -72,7 +78,9 @@ impl Usage {
 impl Node {
     /// The journal's quota, and its use of it.
     pub fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.tail = self.progress().borrow().tail;
+        usage
     }
 
     /// Waits until the rate quota allows another append.
@@ -90,12 +98,13 @@ impl Node {
         if began < before.measure_at && before.admits_data().is_ok() {
             return Ok(());
         }
+        let end = self.state().admission.position().pending_end;
         let editlogs = self.editlogs_bytes().await?;
         let bytes = editlogs + self.bases_bytes();
         let pause = self.env().now().since(began) * MEASURE_PAUSE_FACTOR;
         let mut usage = self.usage();
         (usage.editlogs_bytes, usage.measured_bytes) = (editlogs, bytes);
-        usage.added_bytes -= before.added_bytes;
+        usage.measured_end = Some(end);
         usage.measure_at = began.plus(pause.min(MEASURE_PAUSE_MAX));
         match usage.quota.disk_bytes {
             Some(quota) if before.measured_bytes < quota && quota <= bytes => {
@@ -153,14 +162,17 @@ mod tests {
 
     #[test]
     fn space_is_short_before_data_is_refused() {
-        let mut usage = usage(Some(100), None);
+        let mut usage = Usage {
+            measured_end: Some(Offset::ZERO),
+            ..usage(Some(100), None)
+        };
         for (bytes, is_short, admits) in [
             (59, false, true),
             (1, true, true),
             (39, true, true),
             (1, true, false),
         ] {
-            usage.add(bytes, BootTime::default());
+            usage = usage.at(usage.tail.advance(bytes));
             assert_eq!(
                 (usage.is_short(20), usage.admits_data().is_ok()),
                 (is_short, admits)

@@ -38,12 +38,16 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
     let mut has_begun = false;
     while !until.since(env.now()).is_zero() {
         env.sleep(LOOK_EVERY).await;
+        // First, so that a compaction that has just ended is not asked for again.
+        let fold = fold_status(client).await;
         if done(client, old).await {
             return Ok(());
         }
-        let Some(fold) = fold_status(client).await else {
-            continue;
-        };
+        let Some(fold) = fold else { continue };
+        if fold.state == "idle" {
+            // A new leader knows nothing of the request. If this one fails too, the next look repeats it.
+            drop(client.compact(LOOK_EVERY).await);
+        }
         has_begun |= fold.state == "folding";
         // It fails without having begun where no replay can fold.
         if fold.state == "failed" && (has_begun || fold.failures == 0) {

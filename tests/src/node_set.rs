@@ -262,7 +262,8 @@ impl NodeSet {
 
     /// Waits until the named journals are led by the three nodes in turn, and returns their [`NodeSet::leaders`].
     pub async fn spread(&self) -> BTreeMap<String, (usize, u64)> {
-        eventually("evenly spread leaders", SOON, || async {
+        // A node waits 30 s after trouble with its disk, and again after each handover that fails.
+        eventually("evenly spread leaders", 3 * SOON, || async {
             let leaders = self.leaders().await?;
             for listed in self.list(0).await?.iter().filter(|listed| listed.number > 0) {
                 if leaders

@@ -142,7 +142,10 @@ async fn redis(port: u16, line: &str) -> String {
 
 #[tokio::test]
 async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
-    let cluster = TwoMasters::up("--arg replay=--archive=DIR/archive --arg replay=--archive-every=1s").await;
+    let cluster = TwoMasters::up(
+        "--arg replay=--archive=DIR/archive --arg replay=--archive-every=1s --arg proxy=--lease-ms=10s",
+    )
+    .await;
     let (shell, dir, base) = (&cluster.shell, &cluster.dir, cluster.base);
     redis(base, "SET owner first").await;
     redis(base + 10, "SET owner second").await;

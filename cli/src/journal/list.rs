@@ -91,14 +91,20 @@ fn troubles(journal: &ListedJournal) -> Vec<String> {
         let why = match copy.condition.as_str() {
             _ if copy.cluster.is_none() => "its copy has not joined yet".to_owned(),
             "" | "well" => return None,
-            "low" if journal.quota.disk_bytes.is_some() => {
-                "no room within the disk quota or on the disk".to_owned()
-            }
             condition => format!("its disk is {condition}"),
         };
         Some(format!("{}: {why}", copy.node))
     });
-    leaderless.into_iter().chain(closed).chain(unwell).collect()
+    let used = journal.leader().and_then(|copy| copy.disk_bytes);
+    let is_full = used
+        .zip(journal.quota.disk_bytes)
+        .is_some_and(|(used, quota)| used >= quota);
+    leaderless
+        .into_iter()
+        .chain(is_full.then(|| "it has reached its disk quota".to_owned()))
+        .chain(closed)
+        .chain(unwell)
+        .collect()
 }
 
 pub(super) async fn run(nodes: &Client, output: Output) -> Result<(), Failure> {

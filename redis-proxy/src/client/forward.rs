@@ -28,6 +28,8 @@ use tokio::sync::watch;
 const WORD: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
 /// What a cell that does not serve says to that.
 const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
+/// How a cell of a named journal begins. The name follows. A server answers it with an error.
+const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
 /// What a proxy says to the name of its own journal. No server does.
 const SAME_JOURNAL: &[u8] = b"+SAME-JOURNAL\r\n";
 /// Bytes of an answer to the word at most.
@@ -47,8 +49,8 @@ pub(super) enum Passed {
 
 /// What a cell of `journal` says before the word. `None` for `default`, whose cells may run an earlier version.
 pub(super) fn introduction(journal: &JournalName) -> Option<Vec<u8>> {
-    let text = format!("REDOUBT-JOURNAL-{journal}");
-    (!journal.is_default()).then(|| format!("*2\r\n$4\r\nECHO\r\n${}\r\n{text}\r\n", text.len()).into_bytes())
+    let name = format!("${}\r\n{journal}\r\n", journal.as_str().len());
+    (!journal.is_default()).then(|| [INTRODUCTION, name.as_bytes()].concat())
 }
 
 /// Reads until it is clear whether `input` begins with `expected`. `None` when the other side is gone.
@@ -60,7 +62,7 @@ async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &
     Some(input.starts_with(expected))
 }
 
-/// Confirms the `introduction` of a cell of the same named journal. `None` when the client is gone, or is a cell of `default`.
+/// Confirms the `introduction` of a cell of the same named journal. `None` when the client is gone, or is a cell of another.
 pub(super) async fn hear_introduction(
     common: &Common,
     arrival: &mut Arrival,
@@ -75,7 +77,8 @@ pub(super) async fn hear_introduction(
 
 /// Reads what a client says first. `None` when it is gone, or is a cell that was told so.
 pub(super) async fn hear_first(common: &Common, arrival: &mut Arrival) -> Option<()> {
-    if begins_with(&mut arrival.conn, &mut arrival.input, WORD).await? {
+    let Arrival { conn, input, .. } = arrival;
+    if begins_with(conn, input, WORD).await? || begins_with(conn, input, INTRODUCTION).await? {
         let told = arrival.conn.write_all(STANDBY);
         // Whatever becomes of it: the other side closes too.
         let _ = common.env.timeout(CLIENT_LINGER, told).await;

@@ -1,7 +1,7 @@
 //! Clients: RESP connections in, proven server connections behind them.
 //!
 //! Decides who is served: whoever comes while a session lasts, up to a number; whoever comes between two
-//! sessions waits, unread, up to the release deadline. Promises that nothing is written to a client that the
+//! sessions waits, unanswered, up to the release deadline. Promises that nothing is written to a client that the
 //! session's hold has not released, but the refusal of the connection itself. Must not know the journal.
 //!
 //! [`front`] is where they connect. Most clients share one connection ([`shared`]); a client whose command needs one of its own gets it (`own`), and keeps it as long

@@ -129,6 +129,7 @@ impl Trial {
         let nodes = NodeSet::start(FLAGS).await;
         let mut all = names(1..journals);
         nodes.create(&all).await;
+        eventually("all copies", SOON, || nodes.all_copies_vote()).await;
         // `default` gets a cell, so that a new node learns the catalog from a snapshot.
         all.insert(0, "default".to_owned());
         let (with_cells, plain) = all.split_at(2 + all.len() / 100);

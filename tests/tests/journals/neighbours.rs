@@ -3,7 +3,7 @@
 use super::load::{Load, Pace};
 use super::{SMALL, SOON};
 use redoubt_proto::v1::{self, journal_client::JournalClient, tail_response::Event};
-use redoubt_tests::{Cell, NodeSet, Tokens, eventually, flip, place_in};
+use redoubt_tests::{Cell, NodeSet, Tokens, eventually, flip, place_in, redoubt};
 use redoubt_types::Quota;
 use std::time::{Duration, Instant};
 use tonic::Streaming;
@@ -86,8 +86,9 @@ async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64
     eventually("a journal at its quota", SOON, || async {
         let before = flood.acknowledged();
         let written = (before * Pace::FLOOD.padding_bytes) as u64;
+        // The append that reaches the quota is still taken.
         assert!(
-            written <= quota_bytes,
+            written < quota_bytes + Pace::FLOOD.padding_bytes as u64,
             "{written} bytes passed a quota of {quota_bytes}"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -119,6 +120,12 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     fills_up(&nodes, "full", &flood, disk).await;
     bystander.assert_undisturbed(&nodes).await;
 
+    eventually("the trouble in the list", SOON, || async {
+        let (_, out, _) = redoubt(&["journal", "list", "--endpoints", &nodes.endpoints()]).await;
+        out.contains("reached its disk quota").then_some(()).ok_or(out)
+    })
+    .await;
+
     let raised = disk + disk / 4;
     nodes.set_quota("full", Some(raised), None).await;
     flood.progress().await;
@@ -131,7 +138,16 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     let tokens = Tokens::start(cell.port, 1, "full");
     tokens.progress(20, SOON).await;
     tokens.stop().await;
-    assert!(nodes.client("full").describe(SOON).await.unwrap().base.is_some());
+    eventually("a base", SOON, || async {
+        nodes
+            .client("full")
+            .describe(SOON)
+            .await
+            .unwrap()
+            .base
+            .ok_or("there is none")
+    })
+    .await;
     bystander.assert_undisturbed(&nodes).await;
 
     // A slow machine only lowers what is written. The extra seconds allow for the first burst.

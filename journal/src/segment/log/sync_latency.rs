@@ -7,6 +7,8 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// For how long no sync must have been fast, for the disk to be slow. One long sync is a hiccup.
 const SLOW_FOR: Duration = Duration::from_secs(3);
+/// After so long without a sync, the last ones say nothing of the disk any more.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 /// How long syncs took lately. Pure.
 #[derive(Debug, Default)]
@@ -15,17 +17,23 @@ pub(crate) struct SyncTimes {
     begun: Option<BootTime>,
     /// When the first slow one began behind which there was no fast one.
     slow_since: Option<BootTime>,
+    /// When the last one ended.
+    ended: BootTime,
 }
 
 impl SyncTimes {
     /// A sync begins.
     pub(crate) fn begin(&mut self, now: BootTime) {
+        if self.is_idle(now) {
+            self.slow_since = None;
+        }
         self.begun = Some(now);
     }
 
     /// The sync ended.
     pub(crate) fn end(&mut self, now: BootTime) {
         let Some(begun) = self.begun.take() else { return };
+        self.ended = now;
         if now.since(begun) < SLOW_SYNC {
             self.slow_since = None;
         } else {
@@ -37,7 +45,12 @@ impl SyncTimes {
     pub(crate) fn is_slow(&self, now: BootTime) -> bool {
         let hanging = self.begun.filter(|begun| now.since(*begun) >= SLOW_SYNC);
         let since = self.slow_since.or(hanging);
-        since.is_some_and(|since| now.since(since) >= SLOW_FOR)
+        let until = if hanging.is_some() { now } else { self.ended };
+        !self.is_idle(now) && since.is_some_and(|since| until.since(since) >= SLOW_FOR)
+    }
+
+    fn is_idle(&self, now: BootTime) -> bool {
+        self.begun.is_none() && now.since(self.ended) >= FORGOTTEN_AFTER
     }
 }
 
@@ -52,6 +65,17 @@ mod tests {
     fn sync(times: &mut SyncTimes, from: u64, to: u64) {
         times.begin(at(from));
         times.end(at(to));
+    }
+
+    #[test]
+    fn an_idle_log_is_not_judged_by_its_last_sync_for_ever() {
+        let mut times = SyncTimes::default();
+        sync(&mut times, 0, 600);
+        assert!(!times.is_slow(at(5000)), "a hiccup, however long ago");
+        sync(&mut times, 5000, 6000);
+        assert!(times.is_slow(at(7000)) && !times.is_slow(at(16_000)));
+        sync(&mut times, 20_000, 20_600);
+        assert!(!times.is_slow(at(20_600)));
     }
 
     #[test]

@@ -53,10 +53,11 @@ impl SharedFiles {
 
 impl Files for SharedFiles {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
-        let file = self.files.open(path, mode)?;
         Ok(match mode {
-            Mode::Read => file,
-            Mode::Write | Mode::CreateNew => self.handles.adopt(path, file),
+            Mode::Read => self.files.open(path, mode)?,
+            Mode::Write | Mode::CreateNew => {
+                self.handles.adopt(path, self.handles.open_patiently(path, mode)?)
+            }
         })
     }
 

@@ -122,16 +122,16 @@ impl Handles {
             return Ok(file.clone());
         }
         let path = descriptor.path.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let file = self.open_patiently(path)?;
+        let file = self.open_patiently(path, Mode::Write)?;
         self.closer.wake_within(self.close_every);
         Ok(descriptor.file.insert(file).clone())
     }
 
     /// Waits out a shortage of file descriptors. An error would be a failed write, which closes the journal's copy.
-    fn open_patiently(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+    pub(super) fn open_patiently(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let until = self.env.now().plus(DESCRIPTOR_PATIENCE);
         loop {
-            match self.env.files().open(path, Mode::Write) {
+            match self.env.files().open(path, mode) {
                 Err(e) if matches!(e.raw_os_error(), Some(ENFILE | EMFILE)) && self.env.now() < until => {
                     self.env.block(OPEN_AGAIN)
                 }

@@ -18,12 +18,13 @@ const ELECTIONS_PER_BEAT: usize = 20;
 pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
     let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
     let mut handover: Option<Task<()>> = None;
-    let mut first = 0;
+    let (mut first, mut was_paused) = (0, false);
     loop {
         in_flight.retain(|_, task| !task.is_finished());
         handover.take_if(|task| task.is_finished());
         let mut beats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
-        let mut elections_left = ELECTIONS_PER_BEAT;
+        // After a pause of this process, the beats that arrived meanwhile must be read first.
+        let mut elections_left = if was_paused { 0 } else { ELECTIONS_PER_BEAT };
         let mut slots = host.named();
         // Journals that can't elect must not always use up the elections of those behind them.
         first = (first + ELECTIONS_PER_BEAT) % slots.len().max(1);
@@ -44,7 +45,10 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
             let to = in_flight.entry(address.clone());
             to.or_insert_with(|| host.env.spawn(send(host.clone(), address, groups)));
         }
+        let before = host.env.now();
         host.env.sleep(HEARTBEAT_INTERVAL).await;
+        // Never twice in a row: a node that is always late must still elect.
+        was_paused = !was_paused && host.env.now().since(before) > 2 * HEARTBEAT_INTERVAL;
     }
 }
 

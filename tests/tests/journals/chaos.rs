@@ -8,7 +8,9 @@ use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
 /// Editlogs are small and none is retained, so compaction trims, and a new node needs a snapshot and a base.
-const FLAGS: &str = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --retain-seconds 0 --retain-bytes 0";
+/// Merging is off: a node trims whole files, and can't trim one that was merged across the base.
+const FLAGS: &str =
+    "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --merge-bytes 0 --retain-seconds 0 --retain-bytes 0";
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {

@@ -18,6 +18,10 @@ pub enum Program {
     Replay,
     /// `redoubt`.
     Cli,
+    /// `redoubt-operator`.
+    Operator,
+    /// `redoubt-agent`.
+    Agent,
 }
 
 /// Flags that mean the same to all programs that have them. They stand above the tables, and their variables name no program.
@@ -44,7 +48,14 @@ const NO_KEYS: [&str; 5] = ["help", "version", "config", "check-config", "print-
 const ALIKE: f64 = 0.7;
 
 impl Program {
-    const ALL: [Program; 4] = [Program::Node, Program::Proxy, Program::Replay, Program::Cli];
+    const ALL: [Program; 6] = [
+        Program::Node,
+        Program::Proxy,
+        Program::Replay,
+        Program::Cli,
+        Program::Operator,
+        Program::Agent,
+    ];
 
     /// The name of its table.
     pub fn table(self) -> &'static str {
@@ -53,6 +64,8 @@ impl Program {
             Program::Proxy => "proxy",
             Program::Replay => "replay",
             Program::Cli => "cli",
+            Program::Operator => "operator",
+            Program::Agent => "agent",
         }
     }
 
@@ -63,6 +76,8 @@ impl Program {
             Program::Proxy => "redoubt-proxy",
             Program::Replay => "redoubt-replay",
             Program::Cli => "redoubt",
+            Program::Operator => "redoubt-operator",
+            Program::Agent => "redoubt-agent",
         }
     }
 

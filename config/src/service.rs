@@ -1,4 +1,4 @@
-//! What the three services do alike: start the log, and reload at SIGHUP.
+//! What all services do alike: start the log, and reload at SIGHUP.
 //!
 //! Each file is reloaded by itself. A bad one leaves its old content in effect and does not stop the others.
 

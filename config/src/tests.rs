@@ -280,7 +280,7 @@ fn what_is_wrong_with_a_file_is_told_with_line_and_key() {
         ),
         (
             "[postgres]",
-            "unknown table [postgres] in line 1: there are [node], [proxy], [replay], [cli]",
+            "unknown table [postgres] in line 1: there are [node], [proxy], [replay], [cli], [operator], [agent]",
         ),
         (
             "[proxy]\nlease-ms = 3",

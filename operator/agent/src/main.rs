@@ -1,0 +1,2 @@
+#![allow(unused, missing_docs)] // SKELETON
+fn main() {}

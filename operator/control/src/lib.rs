@@ -1,0 +1,1 @@
+#![allow(unused, missing_docs)] // SKELETON

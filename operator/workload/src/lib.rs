@@ -1,0 +1,11 @@
+//! What the operator asks a *site* to run, and what the site reports. A site is one host with its agent, or one Kubernetes cluster.
+//!
+//! This crate knows neither how a site runs a workload nor why the operator wants one.
+
+mod fleet;
+mod site;
+mod spec;
+
+pub use fleet::{Fleet, Sight, Sights};
+pub use site::{Action, Container, Deployed, Site, Status, Token};
+pub use spec::{Address, Cell, Etcd, Kind, Node, Server, Settings, Workload, check_name, master_key};

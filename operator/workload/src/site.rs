@@ -1,0 +1,123 @@
+//! The contract between the operator and a site.
+
+use crate::Workload;
+use redoubt_env::net::BoxFuture;
+use redoubt_executor::{Failure, Weight};
+use serde::{Deserialize, Serialize};
+
+/// A host or a Kubernetes cluster. Every request MUST go through the executor.
+///
+/// A site MUST keep its workloads running without the operator, also after its own restart.
+pub trait Site: Send + Sync {
+    /// Lists the workloads. The answer MUST show every action that succeeded before the call.
+    fn observe(&self) -> BoxFuture<'_, Result<Vec<Deployed>, Failure>>;
+
+    /// Carries out an action. Success means that it is durable, and that the site will finish it by itself. Repeating an action MUST
+    /// have no further effect. The site MUST refuse an outdated [`Token`].
+    fn perform<'a>(
+        &'a self,
+        token: Token,
+        weight: Weight,
+        action: &'a Action,
+    ) -> BoxFuture<'a, Result<(), Failure>>;
+
+    /// The site's own work in the operator. It runs only while this operator holds the lease, and never returns.
+    fn control(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+}
+
+/// Orders the actions on one workload. A site refuses a token below the highest that it has seen for that workload, so neither a
+/// deposed operator nor a delayed request can undo a later action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Token {
+    /// The epoch of the operator's lease.
+    pub epoch: u64,
+    /// The task's number.
+    pub task: u64,
+}
+
+impl Token {
+    /// The token of an operator without the lease, which can't be had before the journal runs. It only lets the operator create a
+    /// journal node that the site has never had, or revive or restart one.
+    pub const NONE: Token = Token { epoch: 0, task: 0 };
+}
+
+/// What a site is asked to do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Action {
+    /// Creates or changes a workload. Running containers are not restarted: they become [`Container::outdated`]. A lower count
+    /// removes the last containers with their data. A workload's kind can't change.
+    Apply(Workload),
+    /// Starts the ended processes of a workload now, and leaves the others alone.
+    Revive {
+        /// The workload.
+        workload: String,
+    },
+    /// Stops a container, by force if need be, and starts it again with its data and the current description.
+    Restart {
+        /// The workload.
+        workload: String,
+        /// The container.
+        container: String,
+        /// If the container has another incarnation by now, the action succeeds and does nothing.
+        incarnation: String,
+    },
+    /// Directs the site's clients of a plain instance. Hosts have nothing to do: their virtual IPs follow the operator's store.
+    Route {
+        /// The workload.
+        workload: String,
+        /// The master's container, which may be on another site.
+        master: String,
+    },
+    /// Removes a workload with its containers, addresses and data. The data of a quorum's member is moved aside instead.
+    Remove {
+        /// The workload.
+        workload: String,
+    },
+}
+
+/// A workload as a site has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Deployed {
+    /// The description that was last applied.
+    pub workload: Workload,
+    /// Whether its removal is under way.
+    pub removing: bool,
+    /// The master that [`Action::Route`] last named, or an empty string before that. `None` on a site that needs no route.
+    pub route: Option<String>,
+    /// One entry for each container of the description, in order, whether it runs or not.
+    pub containers: Vec<Container>,
+}
+
+/// The processes that run together: a Pod, or a workload's processes on a host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Container {
+    /// The site's name on a host, and `SITE-ORDINAL` in Kubernetes.
+    pub name: String,
+    /// Changes whenever the container is started as a whole.
+    pub incarnation: String,
+    /// Where clients and other containers reach it, `host:port`. `None` for etcd, and until a Pod has an address.
+    pub address: Option<String>,
+    /// Whether its processes exist. One that hangs counts as running.
+    pub status: Status,
+    /// Whether it needs a restart to match the description.
+    pub outdated: bool,
+    /// Whether the data directory of a quorum's member holds anything.
+    pub has_data: bool,
+}
+
+/// The state of a container's processes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Status {
+    /// The site is starting or stopping it. The text says what it waits for.
+    Pending(String),
+    /// All its processes exist.
+    Running,
+    /// A process has ended. The text says which one, and why.
+    Ended(String),
+}

@@ -1,0 +1,130 @@
+//! The description of a workload. Agents store it as JSON, and it is the core of the custom resource in Kubernetes.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// The longest name. Kubernetes appends to it, and allows 63 characters in all.
+const NAME_MAX: usize = 40;
+
+/// Further flags of a program, without the leading dashes.
+pub type Settings = BTreeMap<String, String>;
+
+/// One site's part of an instance, or one member of a quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Workload {
+    /// The name of the instance or member, unique on its site.
+    pub name: String,
+    /// The number of containers. A host runs exactly one.
+    pub containers: u32,
+    /// What each container runs.
+    #[serde(flatten)]
+    pub kind: Kind,
+}
+
+/// What a container runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Kind {
+    /// A proxy, its server and its replay. The journal has the workload's name, and the cell has the container's.
+    Cell(Cell),
+    /// A server without a journal. It MUST always start as a replica of an address where nothing listens, so that a master that
+    /// restarts empty neither takes writes nor empties its replicas. The operator gives it its role. It keeps an append-only file.
+    Plain(Server),
+    /// A journal node.
+    Node(Node),
+    /// A member of etcd.
+    Etcd(Etcd),
+}
+
+/// A Redis or Valkey server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Server {
+    /// Where clients connect.
+    pub port: u16,
+    /// Further lines of redis.conf.
+    #[serde(default)]
+    pub config: Vec<String>,
+    /// The name of the secret that holds the password: a file on a host, a Secret in Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    /// The virtual IPs that follow the master. A change needs no restart.
+    #[serde(default)]
+    pub addresses: Vec<Address>,
+    /// The journal nodes. A plain server's agent uses them to read [`master_key`], so there a change needs no restart.
+    pub endpoints: Vec<String>,
+}
+
+/// A cell. It takes [`Cell::PORTS`] ports in a row: the proxy, the server, the replay, the proxy's metrics and the peer port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Cell {
+    /// The server behind the proxy.
+    pub server: Server,
+    /// Further flags of the proxy.
+    #[serde(default)]
+    pub proxy: Settings,
+    /// Further flags of the replay.
+    #[serde(default)]
+    pub replay: Settings,
+}
+
+impl Cell {
+    /// How many ports a cell takes.
+    pub const PORTS: u16 = 5;
+}
+
+/// A virtual IP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Address {
+    /// The address.
+    pub ip: IpAddr,
+    /// The length of its network's prefix.
+    pub prefix: u8,
+}
+
+/// A journal node. It has the workload's name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Node {
+    /// Its `host:port`.
+    pub listen: String,
+    /// Further flags.
+    #[serde(default)]
+    pub settings: Settings,
+}
+
+/// A member of etcd. The site sets `name` and `data-dir`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Etcd {
+    /// All other flags.
+    pub settings: Settings,
+}
+
+/// The key in the operator's store whose value names the container of an instance's master.
+pub fn master_key(instance: &str) -> String {
+    format!("master/{instance}")
+}
+
+/// Checks the name of a workload, site or secret. Such names become parts of paths, units and Kubernetes objects.
+///
+/// # Errors
+/// What a name must look like.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_good = name.len() <= NAME_MAX
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && !name.ends_with('-')
+        && name
+            .bytes()
+            .all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+    if is_good {
+        return Ok(());
+    }
+    Err(format!(
+        "{name:?} is not a valid name: use up to {NAME_MAX} lower-case letters, digits and inner hyphens, and begin with a letter"
+    ))
+}

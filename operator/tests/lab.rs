@@ -1,1 +1,98 @@
-//! SKELETON
+//! The harness over the script `operator/lab`: two data centres of three hosts, and a client. Needs root.
+//!
+//! ```ignore
+//! #[tokio::test]
+//! async fn an_instance_serves() {
+//!     let Some(lab) = Lab::enter() else { return };
+//!     for host in HOSTS {
+//!         lab.start_agent(host, &[]).await;
+//!     }
+//!     lab.write_members(&[("journal-1", A1)]);
+//!     lab.declare(&(clusters(&HOSTS) + "[rules. ...] [instances. ...]"));
+//!     lab.start_operator("op-1", CLIENT, &[]);
+//!     lab.settled().await;
+//!     let connection = CLIENT.connect("10.77.0.100:6379").await.unwrap();
+//! }
+//! ```
+//!
+//! The test itself is 10.77.0.254, in the east. A failed test prints the end of every `*.log` under [`Lab::dir`].
+//! With `OPERATOR_KEEP=1` it also keeps that directory.
+#![allow(dead_code, unused_imports, reason = "the tests that use it are being written")]
+
+mod host;
+mod isolation;
+mod operator;
+mod process;
+
+pub(crate) use host::{A1, A2, A3, B1, B2, B3, CLIENT, EAST, HOSTS, Host, WEST};
+pub(crate) use isolation::isolated;
+pub(crate) use operator::{Event, Plan, clusters};
+pub(crate) use process::Process;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// How long a test waits for a condition. It allows for a starved machine.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The running lab. Its processes end with the test.
+pub(crate) struct Lab {
+    dir: PathBuf,
+    /// The further flags of the operator that was started last.
+    operator_flags: Mutex<Vec<String>>,
+}
+
+impl Lab {
+    /// Runs the calling test again in private namespaces. Returns the lab in that run, and `None` after it.
+    pub(crate) fn enter() -> Option<Lab> {
+        let dir = isolated()?;
+        script(&["up"]);
+        Some(Lab {
+            dir,
+            operator_flags: Mutex::default(),
+        })
+    }
+
+    /// The test's scratch directory, which all hosts see.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Replaces a file in the scratch directory atomically, and returns its path.
+    pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
+        let (path, draft) = (self.dir.join(name), self.dir.join(format!("{name}.new")));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&draft, text).unwrap();
+        fs::rename(draft, &path).unwrap();
+        path
+    }
+
+    /// Separates the data centres. No host loses its carrier.
+    pub(crate) fn cut_link(&self) {
+        script(&["silence", "link"]);
+    }
+
+    pub(crate) fn heal_link(&self) {
+        script(&["heal", "link"]);
+    }
+}
+
+/// The number in an environment variable, or the default.
+pub(crate) fn setting(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |value| value.parse().expect(variable))
+}
+
+fn script(args: &[&str]) {
+    output_of(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../lab")).args(args));
+}
+
+/// Runs a short command, which must succeed.
+pub(crate) fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?} failed: {errors}");
+    String::from_utf8(output.stdout).unwrap()
+}

@@ -1,0 +1,60 @@
+//! Runs a test again in its own network, mount and PID namespaces, so that nothing it makes outlives it.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{env, fs};
+
+/// Names the scratch directory. It is set only in the inner run.
+const SCRATCH: &str = "OPERATOR_SCRATCH";
+/// The shell stays as process 1, and reaps orphans while it waits for the test.
+const INIT: &str =
+    r#"set -e; PATH=$PATH:/usr/sbin; mount -t tmpfs tmpfs /run; ip link set lo up; "$0" "$@"; exit"#;
+const LOG_LINES: usize = 25;
+
+/// Runs the calling test again, with only a loopback interface. Returns a scratch directory in that run, and `None`
+/// after it. Call it first, on the test's own thread.
+pub(crate) fn isolated() -> Option<PathBuf> {
+    if let Some(dir) = env::var_os(SCRATCH).map(PathBuf::from) {
+        fs::write(dir.join("entered"), "").unwrap();
+        return Some(dir);
+    }
+    let test = std::thread::current().name().unwrap().to_owned();
+    let scratch = tempfile::tempdir().unwrap();
+    let status = Command::new("setpriv")
+        .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"])
+        .args(["--mount-proc", "--propagation", "private", "sh", "-c", INIT])
+        .arg(env::current_exe().unwrap())
+        .args(["--exact", &test, "--include-ignored", "--nocapture", "--quiet"])
+        .env(SCRATCH, scratch.path())
+        .stdin(Stdio::null())
+        .status()
+        .unwrap();
+    if !status.success() {
+        print_logs(scratch.path());
+        if env::var_os("OPERATOR_KEEP").is_some() {
+            eprintln!("kept {}", scratch.keep().display());
+        }
+        panic!("{test} failed: the reason is printed above the logs");
+    }
+    assert!(scratch.path().join("entered").exists(), "no test is named {test}");
+    None
+}
+
+fn print_logs(dir: &Path) {
+    let mut paths: Vec<_> = fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
+    paths.sort();
+    for path in paths {
+        if path.is_dir() {
+            print_logs(&path);
+        } else if path.extension().is_some_and(|extension| extension == "log")
+            && let Ok(text) = fs::read_to_string(&path)
+        {
+            let lines: Vec<_> = text.lines().collect();
+            let end = &lines[lines.len().saturating_sub(LOG_LINES)..];
+            eprintln!("--- {}\n{}", path.display(), end.join("\n"));
+        }
+    }
+}

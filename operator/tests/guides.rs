@@ -1,1 +1,73 @@
-//! SKELETON
+//! Runs every command of the operator's pages, as it is written there. Needs root.
+//!
+//! Each page has a script of the same name in `guides/scripts/`, which runs the page's commands and checks their
+//! effects. `tests/tests/manual/shell.sh` and `guides/cluster.sh` define its functions. A test fails if its script
+//! leaves out a command, except for `make`.
+
+#[path = "../../tests/tests/manual/page.rs"]
+#[expect(dead_code, reason = "the manual's own tests use the rest")]
+mod page;
+
+use page::{Page, root};
+use redoubt_tests::binary;
+use std::process::{Command, Stdio};
+use std::{env, fs};
+
+/// Defines a test for each page.
+macro_rules! guides {
+    ($($test:ident: $page:literal,)*) => {
+        $(#[test]
+        fn $test() {
+            follow($page);
+        })*
+    };
+}
+
+guides! {
+    // design_1_the_guide_to_the_operator_works: "docs/operator.md",
+
+    // design_1_the_guide_to_the_agent_works: "docs/agent.md",
+
+    // design_1_the_guide_to_kubernetes_works: "docs/kubernetes.md",
+
+    // design_2_the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
+
+    // design_3_the_guide_to_the_members_file_works: "docs/members-file.md",
+
+    // design_4_the_guide_to_the_executor_works: "docs/executor.md",
+}
+
+/// Runs the script of a page in its own network, mount and PID namespaces.
+pub(crate) fn follow(path: &str) {
+    // In this crate, `root()` is the folder `operator`.
+    let repository = root().parent().unwrap();
+    let page = Page::read(&format!("../{path}"));
+    // The script's /tmp is private.
+    let scratch = tempfile::tempdir_in("/var/tmp").unwrap();
+    let work = scratch.path();
+    fs::write(work.join("commands"), page.commands.join("\n") + "\n").unwrap();
+    let status = Command::new("setpriv")
+        .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"])
+        .args(["--mount-proc", "--propagation", "private", "bash", "-c"])
+        .arg(r#"source "$REPOSITORY/tests/tests/manual/shell.sh""#)
+        // That file looks for `cluster.sh` and `scripts/` beside `$0`.
+        .arg(root().join("tests/guides/shell"))
+        // No setting or credential of the caller reaches the page's commands.
+        .env_clear()
+        .env("PATH", env::var_os("PATH").unwrap())
+        .env("REPOSITORY", repository)
+        .env("PAGE", repository.join(path))
+        .env("PROGRAMS", binary("redoubt").parent().unwrap())
+        .env("WORK", work)
+        .stdin(Stdio::null())
+        .status();
+    assert!(status.unwrap().success(), "the script of {path} failed");
+
+    let ran = fs::read_to_string(work.join("ran")).unwrap();
+    let mut left_out = page.commands;
+    left_out.retain(|command| !command.starts_with("make ") && !ran.lines().any(|line| line == command));
+    assert!(
+        left_out.is_empty(),
+        "the script of {path} does not run {left_out:#?}"
+    );
+}

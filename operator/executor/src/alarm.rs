@@ -1,0 +1,192 @@
+//! Reports a command that was given up: to the log, and to the routes of its weight.
+//!
+//! Raising an alarm never waits. Each pair of route and weight has its own queue and task, so neither a hung route nor a flood of light
+//! alarms delays the others. No message shows the webhook's URL, since any part of it may be a secret.
+
+use crate::{Command, ExecutorFlags, Weight, program};
+use redoubt_env::{Env, Task};
+use redoubt_security::redact;
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use url::Url;
+
+const QUEUE_MAX: usize = 128;
+const DELIVERY_TRIES: u32 = 3;
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+const DELIVERY_PAUSE: Duration = Duration::from_secs(1);
+/// The most characters that a report quotes from one text.
+const QUOTE_MAX: usize = 500;
+
+pub(crate) struct Alarms {
+    env: Env,
+    outboxes: Vec<Outbox>,
+    lost: Arc<AtomicU64>,
+}
+
+struct Outbox {
+    weight: Weight,
+    queue: mpsc::Sender<String>,
+    _delivering: Task<()>,
+}
+
+#[derive(Clone)]
+enum Route {
+    Webhook(reqwest::Client, Url),
+    Program(PathBuf),
+}
+
+impl Alarms {
+    pub(crate) fn start(env: &Env, flags: &ExecutorFlags) -> io::Result<Self> {
+        let mut alarms = Alarms {
+            env: env.clone(),
+            outboxes: Vec::new(),
+            lost: Arc::default(),
+        };
+        if let Some(file) = &flags.alarm_webhook_file {
+            let route = Route::webhook(file)
+                .map_err(|why| io::Error::other(redact(&format!("--alarm-webhook-file: {why}"))))?;
+            alarms.add(&route, &flags.alarm_webhook_weights);
+        }
+        if let Some(program) = &flags.alarm_command {
+            alarms.add(&Route::Program(program.clone()), &flags.alarm_command_weights);
+        }
+        Ok(alarms)
+    }
+
+    fn add(&mut self, route: &Route, weights: &[Weight]) {
+        for weight in Weight::ALL.into_iter().filter(|weight| weights.contains(weight)) {
+            let (queue, mut queued) = mpsc::channel::<String>(QUEUE_MAX);
+            let (env, route, lost) = (self.env.clone(), route.clone(), Arc::clone(&self.lost));
+            let _delivering = self.env.spawn(async move {
+                while let Some(alarm) = queued.recv().await {
+                    if let Err(why) = route.deliver(&env, &alarm).await {
+                        tracing::warn!("an alarm was not delivered: {}", quote(&why));
+                        lost.fetch_add(1, Relaxed);
+                    }
+                }
+            });
+            self.outboxes.push(Outbox {
+                weight,
+                queue,
+                _delivering,
+            });
+        }
+    }
+
+    /// Reports that `command` was given up `failures` times, the last time after `tries` tries.
+    pub(crate) fn raise(&self, command: &Command, error: &str, tries: u32, failures: u64) {
+        let (target, what, error) = (quote(&command.target), quote(&command.what), quote(error));
+        let text = format!("{target}: could not {what}: {error}");
+        let weight = command.weight.name();
+        match command.weight {
+            Weight::Low => tracing::info!(weight, tries, failures, "{text}"),
+            Weight::Normal => tracing::warn!(weight, tries, failures, "{text}"),
+            Weight::High | Weight::Critical => tracing::error!(weight, tries, failures, "{text}"),
+        }
+        let alarm = serde_json::json!({
+            "at_ms": self.env.wall().ms(),
+            "weight": weight,
+            "target": target,
+            "what": what,
+            "error": error,
+            "tries": tries,
+            "failures": failures,
+            "text": text,
+        });
+        for outbox in self
+            .outboxes
+            .iter()
+            .filter(|outbox| outbox.weight == command.weight)
+        {
+            if outbox.queue.try_send(alarm.to_string()).is_err() {
+                self.lost.fetch_add(1, Relaxed);
+            }
+        }
+    }
+
+    /// The number of alarms that found their queue full or could not be delivered.
+    pub(crate) fn lost(&self) -> u64 {
+        self.lost.load(Relaxed)
+    }
+}
+
+impl Route {
+    fn webhook(file: &Path) -> Result<Route, String> {
+        let text = std::fs::read_to_string(file).map_err(|error| format!("read the file: {error}"))?;
+        let url = Url::parse(text.trim())
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"))
+            .ok_or("the file must hold an http or https URL")?;
+        // An error means that a provider is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut client = reqwest::Client::builder()
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none());
+        if url.scheme() == "http" {
+            // Plain HTTP must work on a machine without root certificates.
+            client = client.tls_certs_only([]);
+        }
+        Ok(Route::Webhook(client.build().map_err(root_cause)?, url))
+    }
+
+    async fn deliver(&self, env: &Env, alarm: &str) -> Result<(), String> {
+        let send = || async {
+            let sent = env.timeout(DELIVERY_TIMEOUT, self.send(alarm)).await;
+            sent.unwrap_or_else(|elapsed| Err(elapsed.to_string()))
+        };
+        for _ in 1..DELIVERY_TRIES {
+            if send().await.is_ok() {
+                return Ok(());
+            }
+            env.sleep(DELIVERY_PAUSE).await;
+        }
+        send().await.map_err(|why| match self {
+            Route::Webhook(..) => format!("webhook: {why}"),
+            Route::Program(_) => format!("command: {why}"),
+        })
+    }
+
+    async fn send(&self, alarm: &str) -> Result<(), String> {
+        match self {
+            Route::Webhook(client, url) => {
+                let request = client
+                    .post(url.clone())
+                    .header("content-type", "application/json");
+                let status = request
+                    .body(alarm.to_owned())
+                    .send()
+                    .await
+                    .map_err(root_cause)?
+                    .status();
+                status
+                    .is_success()
+                    .then_some(())
+                    .ok_or_else(|| status.to_string())
+            }
+            Route::Program(path) => {
+                let output = program::run(path, &[alarm.into()]).await;
+                output.map(drop).map_err(|failure| failure.to_string())
+            }
+        }
+    }
+}
+
+fn root_cause(error: reqwest::Error) -> String {
+    let mut cause: &dyn Error = &error.without_url();
+    while let Some(deeper) = cause.source() {
+        cause = deeper;
+    }
+    cause.to_string()
+}
+
+/// Makes one short line without credentials from a text that may hold a target's garbage.
+pub(crate) fn quote(text: &str) -> String {
+    // Redact first: a cut could remove the `@` that marks a login.
+    let printable = |c: char| if c.is_control() { ' ' } else { c };
+    redact(text).chars().take(QUOTE_MAX).map(printable).collect()
+}

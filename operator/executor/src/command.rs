@@ -1,0 +1,88 @@
+//! What a caller says about a command, and how a command fails.
+
+use std::time::Duration;
+
+/// How much a command matters. More weight starts sooner, gets more time and tries, and is logged at a higher level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum Weight {
+    /// Observations.
+    Low,
+    /// Creating, changing and deleting.
+    Normal,
+    /// Restarts, and changes of members.
+    High,
+    /// Failovers.
+    Critical,
+}
+
+impl Weight {
+    /// All weights, the lowest first.
+    pub const ALL: [Weight; 4] = [Weight::Low, Weight::Normal, Weight::High, Weight::Critical];
+
+    /// The name in flags, metrics and alarms.
+    pub fn name(self) -> &'static str {
+        match self {
+            Weight::Low => "low",
+            Weight::Normal => "normal",
+            Weight::High => "high",
+            Weight::Critical => "critical",
+        }
+    }
+
+    /// The number of weights below this one.
+    pub(crate) fn rank(self) -> u32 {
+        self as u32
+    }
+}
+
+/// Describes a command. Equal descriptions count as repetitions of one command.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Command {
+    /// The host, cluster or container. Commands of one target share its connections, so whatever can hang alone needs its own name.
+    pub target: String,
+    /// Verb and object, for logs and alarms: "restart orders".
+    pub what: String,
+    /// How much it matters.
+    pub weight: Weight,
+    pub(crate) extra: Duration,
+    pub(crate) is_poll: bool,
+}
+
+impl Command {
+    /// A command that is tried again if it fails or hangs. It MUST be safe to repeat.
+    pub fn new(weight: Weight, target: impl Into<String>, what: impl Into<String>) -> Self {
+        Command {
+            target: target.into(),
+            what: what.into(),
+            weight,
+            extra: Duration::ZERO,
+            is_poll: false,
+        }
+    }
+
+    /// For work that is long by nature: adds `extra` to each timeout and to the limit of time.
+    #[must_use]
+    pub fn lasting(self, extra: Duration) -> Self {
+        Command { extra, ..self }
+    }
+
+    /// For polls, which the caller repeats anyway: one try. After a timeout, the next equal poll gets a longer one.
+    #[must_use]
+    pub fn once(self) -> Self {
+        Command {
+            is_poll: true,
+            ..self
+        }
+    }
+}
+
+/// Why a try or a command failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// Another try may succeed. As the result of a command: the executor gave up, and the command may or may not have taken effect.
+    #[error("{0}")]
+    Transient(String),
+    /// The target refused. The executor does not try again, and leaves the report to the caller.
+    #[error("{0}")]
+    Refused(String),
+}

@@ -1,0 +1,87 @@
+//! Measures how busy this machine is. A thread of its own samples `/proc`, because a read there can stall under pressure.
+
+use redoubt_env::Env;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::time::Duration;
+
+const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The latest sample. The thread ends after this is dropped.
+pub(crate) struct Load(Arc<AtomicU8>);
+
+impl Load {
+    pub(crate) fn start(env: &Env) -> io::Result<Self> {
+        let load = Load(Arc::default());
+        let (latest, clock) = (Arc::downgrade(&load.0), env.clone());
+        env.spawn_thread("load", move || {
+            while let Some(latest) = latest.upgrade() {
+                let read = |name: &str| std::fs::read_to_string(format!("/proc/{name}")).ok();
+                latest.store(sample(read), Relaxed);
+                clock.block(SAMPLE_PAUSE);
+            }
+        })?;
+        Ok(load)
+    }
+
+    /// From 0, when nothing waits, to 100.
+    pub(crate) fn percent(&self) -> u8 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// The pressure on the scarcest of CPU, memory and I/O, in percent. `read` returns a file of `/proc`.
+fn sample(read: impl Fn(&str) -> Option<String>) -> u8 {
+    let number = |file: &str, label: &str| -> Option<f64> {
+        let text = read(file)?;
+        let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
+        rest.split_whitespace().next()?.parse().ok()
+    };
+    let pressure = |file| Some(number(file, "some avg10=")? / 100.0);
+
+    // Estimates for kernels without pressure stall information.
+    let cores = || Some(read("stat")?.matches("\ncpu").count().max(1) as f64);
+    let cpu = || Some(1.0 - cores()? / number("loadavg", "")?);
+    // This rises from 0 to 1 as the last fifth of the memory is used up.
+    let memory = || Some(1.0 - 5.0 * number("meminfo", "MemAvailable:")? / number("meminfo", "MemTotal:")?);
+    let io = || Some(number("stat", "procs_blocked")? / cores()?);
+
+    let shares = [
+        pressure("pressure/cpu").or_else(cpu),
+        pressure("pressure/memory").or_else(memory),
+        pressure("pressure/io").or_else(io),
+    ];
+    let highest = shares.into_iter().flatten().fold(0.0, f64::max);
+    (highest.min(1.0) * 100.0).round() as u8
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sample;
+
+    #[test]
+    fn design_4_rows_of_load() {
+        let light = "some avg10=12.30 avg60=1.00 avg300=1.00 total=9\nfull avg10=2.00 avg60=0.00";
+        let heavy = "some avg10=80.00 avg60=1.00 avg300=1.00 total=9";
+        let two_cores = ("stat", "cpu 1\ncpu0 1\ncpu1 1\nprocs_blocked 0");
+        let rows: &[(&[(&str, &str)], u8)] = &[
+            (&[], 0),
+            (&[("pressure/cpu", light), ("loadavg", "8.00"), two_cores], 12),
+            (&[("pressure/cpu", light), ("pressure/memory", heavy)], 80),
+            (&[("pressure/cpu", light), ("pressure/io", heavy)], 80),
+            (
+                &[("pressure/cpu", "garbage"), ("loadavg", "8.00 1.00"), two_cores],
+                75,
+            ),
+            (&[("loadavg", "0.00 1.00"), two_cores], 0),
+            (&[("meminfo", "MemTotal: 1000 kB\nMemAvailable: 100 kB")], 50),
+            (&[("meminfo", "MemTotal: 0 kB\nMemAvailable: 0 kB")], 0),
+            (&[("stat", "cpu 1\ncpu0 1\nprocs_blocked 7")], 100),
+        ];
+        for (files, percent) in rows {
+            let read = |name: &str| Some(files.iter().find(|file| file.0 == name)?.1.to_owned());
+            assert_eq!(sample(read), *percent, "{files:?}");
+        }
+    }
+}

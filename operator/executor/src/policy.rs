@@ -1,0 +1,76 @@
+//! Decides how long a try may take, and whether another follows. Pure.
+//!
+//! ```text
+//! timeout = first timeout × (1 + rank of the weight / 2) × 1.5 ^ earlier failures × (1 + load)
+//! ```
+
+use crate::scheduler::WAIT_MAX;
+use crate::{Command, ExecutorFlags, Weight};
+use std::time::Duration;
+
+/// What each failure multiplies the timeout by.
+const GROWTH: f64 = 1.5;
+/// The most that failures and load together multiply a poll's timeout by. A poll that is lost hides a healed target until it ends.
+const POLL_GROWTH_MAX: f64 = 2.5;
+/// The pause after the first try. It doubles with each further one.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The limits of a command of low weight, from which all others follow.
+#[derive(Debug)]
+pub(crate) struct Policy {
+    timeout: Duration,
+    time_limit: Duration,
+    tries: u32,
+}
+
+impl Policy {
+    pub(crate) fn new(flags: &ExecutorFlags) -> Self {
+        Policy {
+            timeout: flags.command_timeout,
+            time_limit: flags.command_time_limit,
+            tries: flags.command_tries,
+        }
+    }
+
+    /// The timeout of a try that follows `failures` failed ones.
+    pub(crate) fn timeout(&self, command: &Command, failures: u32, load_percent: u8) -> Duration {
+        let mut growth = GROWTH.powf(failures.into()) * (1.0 + f64::from(load_percent) / 100.0);
+        if command.is_poll {
+            growth = growth.min(POLL_GROWTH_MAX);
+        }
+        let grown = Duration::try_from_secs_f64(self.timeout.as_secs_f64() * growth).unwrap_or(Duration::MAX);
+        weighted(grown.min(self.time_limit), command.weight).saturating_add(command.extra)
+    }
+
+    /// The time for the whole command, with its waits and pauses.
+    pub(crate) fn time_limit(&self, command: &Command) -> Duration {
+        let mut limit = self.time_limit;
+        if command.is_poll {
+            // Polls that queue for a hung target must end about as soon as those that run.
+            limit = limit.min(self.timeout.mul_f64(POLL_GROWTH_MAX) + WAIT_MAX);
+        }
+        weighted(limit, command.weight).saturating_add(command.extra)
+    }
+
+    /// The pause after `tries` failed tries, or `None` to give up.
+    pub(crate) fn pause(&self, command: &Command, tries: u32, time_left: Duration) -> Option<Duration> {
+        let pause = (PAUSE_MIN / 2)
+            .saturating_mul(2_u32.saturating_pow(tries))
+            .min(PAUSE_MAX);
+        let has_tries = !command.is_poll && tries < self.tries + command.weight.rank();
+        (has_tries && pause < time_left).then_some(pause)
+    }
+
+    /// Whether a poll may return to its first timeout. If every answer did that, most polls of a slow target would fail.
+    pub(crate) fn is_prompt(&self, command: &Command, took: Duration) -> bool {
+        took < self.timeout(command, 0, 0) / 2
+    }
+}
+
+fn weighted(duration: Duration, weight: Weight) -> Duration {
+    duration.saturating_mul(2 + weight.rank()) / 2
+}
+
+#[cfg(test)]
+mod tests;

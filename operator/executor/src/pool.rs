@@ -1,0 +1,79 @@
+//! Keeps connections between commands.
+//!
+//! A try connects only if its target and weight have no idle connection. So the scheduler's limit on tries also limits the connections.
+
+use crate::{Command, Weight, lock};
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// A connection that was idle for this long is not used again: a firewall may have forgotten it.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+
+/// Idle connections, by target and weight. Clones share them.
+pub struct Pool<C>(Arc<Mutex<BTreeMap<String, Vec<Idle<C>>>>>);
+
+struct Idle<C> {
+    connection: C,
+    weight: Weight,
+    since: BootTime,
+}
+
+impl<C> Default for Pool<C> {
+    fn default() -> Self {
+        Pool(Arc::default())
+    }
+}
+
+impl<C> Clone for Pool<C> {
+    fn clone(&self) -> Self {
+        Pool(Arc::clone(&self.0))
+    }
+}
+
+impl<C> Pool<C> {
+    /// Takes the most recently used connection, so that surplus ones expire.
+    pub(crate) fn take(&self, now: BootTime, command: &Command) -> Option<C> {
+        let mut targets = lock(&self.0);
+        targets.retain(|_, idle| {
+            idle.retain(|one| now.since(one.since) < IDLE_MAX);
+            !idle.is_empty()
+        });
+        let idle = targets.get_mut(&command.target)?;
+        let newest = idle.iter().rposition(|one| one.weight == command.weight)?;
+        Some(idle.remove(newest).connection)
+    }
+
+    pub(crate) fn put(&self, now: BootTime, command: &Command, connection: C) {
+        let idle = Idle {
+            connection,
+            weight: command.weight,
+            since: now,
+        };
+        lock(&self.0)
+            .entry(command.target.clone())
+            .or_default()
+            .push(idle);
+    }
+
+    /// Closes a target's idle connections of all weights.
+    pub(crate) fn close(&self, target: &str) {
+        lock(&self.0).remove(target);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn design_4_idle_connections_expire() {
+        let (pool, start) = (Pool::default(), BootTime::default());
+        let command = Command::new(Weight::Low, "a", "observe");
+        pool.put(start, &command, "old");
+        pool.put(start.plus(IDLE_MAX / 2), &command, "new");
+        assert_eq!(pool.take(start.plus(IDLE_MAX), &command), Some("new"));
+        assert_eq!(pool.take(start.plus(IDLE_MAX), &command), None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Runs a local program once. Dropping the future kills the program and its children.
+
+use crate::Failure;
+use futures_util::future::try_join;
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::process::Stdio;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::process::{Child, Command};
+
+/// The most bytes that a program may write to each of its outputs.
+const OUTPUT_MAX: u64 = 4 << 20;
+
+/// A child that leads a process group.
+struct Group(Child);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // A child has an id only until it is reaped, so the id can't have been reused.
+        if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            let _ = kill_process_group(leader, Signal::KILL);
+        }
+    }
+}
+
+/// Returns the program's standard output. Failures don't quote the arguments, which may be secret.
+pub(crate) async fn run(program: &Path, args: &[OsString]) -> Result<String, Failure> {
+    output(program, args).await.map_err(|error| {
+        let text = format!("run {}: {error}", program.display());
+        match error.kind() {
+            ErrorKind::NotFound | ErrorKind::PermissionDenied => Failure::Refused(text),
+            _ => Failure::Transient(text),
+        }
+    })
+}
+
+async fn output(program: &Path, args: &[OsString]) -> io::Result<String> {
+    let mut group = Command::new(program)
+        .args(args)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .spawn()
+        .map(Group)?;
+    // Read before reaping: a grandchild that keeps the pipes open must still be killed at the timeout.
+    let (stdout, stderr) = try_join(read(group.0.stdout.take()), read(group.0.stderr.take())).await?;
+    let status = group.0.wait().await?;
+    match stderr.trim() {
+        _ if status.success() => Ok(stdout),
+        "" => Err(io::Error::other(status.to_string())),
+        stderr => Err(io::Error::other(format!("{status}: {stderr}"))),
+    }
+}
+
+async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(OUTPUT_MAX + 1).read_to_end(&mut bytes).await?;
+    }
+    if bytes.len() as u64 > OUTPUT_MAX {
+        return Err(io::Error::other(format!("it wrote more than {OUTPUT_MAX} bytes")));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}

@@ -1,0 +1,186 @@
+//! Decides which tries start. Pure.
+//!
+//! A try needs two things:
+//!
+//! - A *connection*. Each pair of target and weight is a *lane* with a fixed number of them. This limit has no exception.
+//! - A *slot*. All targets share the slots, and one weight may take half of them. More weight goes first, and waiting counts as weight.
+//!
+//! Three rules keep hung targets out of the slots:
+//!
+//! 1. A try loses its slot after [`SLOT_TIME`], and runs on without one. Its target becomes a *suspect*.
+//! 2. A suspect's tries take no slots.
+//! 3. A try that has waited for [`WAIT_MAX`] starts without a slot if its lane is empty. Only a try can tell a hung target from a healthy
+//!    one, so without this rule the wait would grow with the number of targets that hang at once.
+//!
+//! For example, a weight has 2 slots. Hosts 1 to 9 hang, host 10 is healthy, and all are polled in that order:
+//!
+//! ```text
+//!   0 ms  1 and 2 take the slots
+//! 250 ms  1 and 2 are suspects; 3 and 4 take the slots
+//! 500 ms  5 and 6 take the slots; 7 to 10 start without one; 10 answers
+//! 750 ms  1 to 9 are suspects, so further polls of 10 do not wait
+//! ```
+
+use crate::Weight;
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a try may hold a slot.
+const SLOT_TIME: Duration = Duration::from_millis(250);
+/// The longest wait of a try whose lane is empty.
+pub(crate) const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Waiting this long is worth one weight.
+const AGEING: Duration = Duration::from_millis(100);
+/// How long a target stays a suspect after a slow try, unless a quick one clears it.
+const SUSPICION: Duration = Duration::from_secs(30);
+
+/// Names a try. Tickets sort in the order of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket {
+    /// When the try has aged to the highest weight.
+    due: BootTime,
+    number: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Lane {
+    weight: Weight,
+    target: String,
+}
+
+struct Waiting {
+    lane: Lane,
+    arrived: BootTime,
+}
+
+struct Running {
+    lane: Lane,
+    started: BootTime,
+    has_slot: bool,
+}
+
+pub(crate) struct Scheduler {
+    slots_max: usize,
+    connections_max: usize,
+    tickets_issued: u64,
+    waiting: BTreeMap<Ticket, Waiting>,
+    running: BTreeMap<Ticket, Running>,
+    /// When each suspect was last seen to be slow.
+    suspects: BTreeMap<String, BootTime>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(slots_max: usize, connections_max: usize) -> Self {
+        Scheduler {
+            slots_max,
+            connections_max,
+            tickets_issued: 0,
+            waiting: BTreeMap::new(),
+            running: BTreeMap::new(),
+            suspects: BTreeMap::new(),
+        }
+    }
+
+    /// Queues a try.
+    pub(crate) fn enter(&mut self, now: BootTime, weight: Weight, target: &str) -> Ticket {
+        self.tickets_issued += 1;
+        let ticket = Ticket {
+            due: now.plus(AGEING * (Weight::Critical.rank() - weight.rank())),
+            number: self.tickets_issued,
+        };
+        let lane = Lane {
+            weight,
+            target: target.to_owned(),
+        };
+        self.waiting.insert(ticket, Waiting { lane, arrived: now });
+        ticket
+    }
+
+    /// Removes a try, whether it waits or runs.
+    pub(crate) fn leave(&mut self, now: BootTime, ticket: Ticket) {
+        self.waiting.remove(&ticket);
+        if let Some(ended) = self.running.remove(&ticket) {
+            if now.since(ended.started) < SLOT_TIME {
+                self.suspects.remove(&ended.lane.target);
+            } else {
+                self.suspects.insert(ended.lane.target, now);
+            }
+        }
+    }
+
+    /// Returns the tries that start now, in order. Call it after changes, and periodically while tries wait.
+    pub(crate) fn admit(&mut self, now: BootTime) -> Vec<Ticket> {
+        self.find_suspects(now);
+        let mut slots = [0; Weight::ALL.len()];
+        let mut connections = BTreeMap::<&Lane, usize>::new();
+        for running in self.running.values() {
+            slots[running.lane.weight as usize] += usize::from(running.has_slot);
+            *connections.entry(&running.lane).or_default() += 1;
+        }
+
+        let mut admitted = Vec::new();
+        for (ticket, Waiting { lane, arrived }) in &self.waiting {
+            let in_lane = connections.entry(lane).or_default();
+            if *in_lane >= self.connections_max {
+                continue;
+            }
+            let is_suspect = self.suspects.contains_key(&lane.target);
+            let has_slot = !is_suspect
+                && slots[lane.weight as usize] < self.slots_max.div_ceil(2)
+                && slots.iter().sum::<usize>() < self.slots_max;
+            let is_overdue = *in_lane == 0 && now.since(*arrived) >= WAIT_MAX;
+            if has_slot || is_suspect || is_overdue {
+                *in_lane += 1;
+                slots[lane.weight as usize] += usize::from(has_slot);
+                admitted.push((
+                    *ticket,
+                    Running {
+                        lane: lane.clone(),
+                        started: now,
+                        has_slot,
+                    },
+                ));
+            }
+        }
+
+        let tickets = admitted.iter().map(|(ticket, _)| *ticket).collect();
+        for (ticket, running) in admitted {
+            self.waiting.remove(&ticket);
+            self.running.insert(ticket, running);
+        }
+        tickets
+    }
+
+    fn find_suspects(&mut self, now: BootTime) {
+        self.suspects.retain(|_, seen| now.since(*seen) < SUSPICION);
+        for running in self.running.values_mut() {
+            if now.since(running.started) >= SLOT_TIME {
+                running.has_slot = false;
+                self.suspects.insert(running.lane.target.clone(), now);
+            }
+        }
+    }
+
+    pub(crate) fn waiting(&self, weight: Weight) -> usize {
+        self.waiting
+            .values()
+            .filter(|one| one.lane.weight == weight)
+            .count()
+    }
+
+    pub(crate) fn running(&self, weight: Weight) -> usize {
+        self.running
+            .values()
+            .filter(|one| one.lane.weight == weight)
+            .count()
+    }
+
+    pub(crate) fn suspects(&mut self, now: BootTime) -> usize {
+        self.find_suspects(now);
+        self.suspects.len()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! The shell around the scheduler: wakes each try when its turn has come.
+
+use crate::scheduler::{Scheduler, Ticket};
+use crate::{Command, Weight, lock};
+use redoubt_env::{Env, Task};
+use redoubt_metrics::{Page, Value};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// How often the scheduler sees the time while tries wait.
+const TICK: Duration = Duration::from_millis(25);
+
+pub(crate) struct Turns {
+    dispatcher: Arc<Dispatcher>,
+    _dispatching: Task<()>,
+}
+
+struct Dispatcher {
+    env: Env,
+    queue: Mutex<Queue>,
+    changed: Notify,
+}
+
+/// Each entry belongs to a caller's future, so the callers bound the length.
+struct Queue {
+    scheduler: Scheduler,
+    wakers: BTreeMap<Ticket, oneshot::Sender<()>>,
+}
+
+/// A try's place in the scheduler, until it is dropped.
+pub(crate) struct Turn<'a> {
+    dispatcher: &'a Dispatcher,
+    ticket: Ticket,
+}
+
+impl Turns {
+    pub(crate) fn start(env: &Env, scheduler: Scheduler) -> Self {
+        let dispatcher = Arc::new(Dispatcher {
+            env: env.clone(),
+            queue: Mutex::new(Queue {
+                scheduler,
+                wakers: BTreeMap::new(),
+            }),
+            changed: Notify::new(),
+        });
+        Turns {
+            _dispatching: env.spawn(Arc::clone(&dispatcher).run()),
+            dispatcher,
+        }
+    }
+
+    /// Waits until a try of `command` may start. Cancel-safe.
+    pub(crate) async fn wait(&self, command: &Command) -> Turn<'_> {
+        let dispatcher = &*self.dispatcher;
+        let (waker, woken) = oneshot::channel();
+        let turn = {
+            let mut queue = lock(&dispatcher.queue);
+            let ticket = queue
+                .scheduler
+                .enter(dispatcher.env.now(), command.weight, &command.target);
+            queue.wakers.insert(ticket, waker);
+            Turn { dispatcher, ticket }
+        };
+        dispatcher.changed.notify_one();
+        // This can't fail: only the end of `turn` drops the waker unused.
+        let _ = woken.await;
+        turn
+    }
+
+    pub(crate) fn add_metrics(&self, page: &mut Page) {
+        let scheduler = &mut lock(&self.dispatcher.queue).scheduler;
+        let by_weight = |count: fn(&Scheduler, Weight) -> usize| {
+            Weight::ALL.map(|weight| {
+                let labels = vec![("weight", weight.name().to_owned())];
+                (labels, Value::Whole(count(scheduler, weight) as u64))
+            })
+        };
+        page.gauges(
+            "executor_waiting",
+            "Tries that wait for their turn",
+            by_weight(Scheduler::waiting),
+        );
+        page.gauges(
+            "executor_running",
+            "Tries that run",
+            by_weight(Scheduler::running),
+        );
+        let suspects = scheduler.suspects(self.dispatcher.env.now()) as u64;
+        page.gauge("executor_suspects", "Targets that are slow or hang", suspects);
+    }
+}
+
+impl Dispatcher {
+    /// Runs on its own task, so a burst of commands costs one pass over the queue and starts in the order of weight.
+    async fn run(self: Arc<Self>) {
+        loop {
+            let is_any_waiting = self.wake_admitted();
+            tokio::select! {
+                biased;
+                () = self.changed.notified() => {}
+                () = self.env.sleep(TICK), if is_any_waiting => {}
+            }
+        }
+    }
+
+    fn wake_admitted(&self) -> bool {
+        let mut queue = lock(&self.queue);
+        for ticket in queue.scheduler.admit(self.env.now()) {
+            if let Some(waker) = queue.wakers.remove(&ticket) {
+                // If the caller has just gone, its `Turn` frees the place.
+                let _ = waker.send(());
+            }
+        }
+        !queue.wakers.is_empty()
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let mut queue = lock(&self.dispatcher.queue);
+        queue.wakers.remove(&self.ticket);
+        queue.scheduler.leave(self.dispatcher.env.now(), self.ticket);
+        if !queue.wakers.is_empty() {
+            self.dispatcher.changed.notify_one();
+        }
+    }
+}

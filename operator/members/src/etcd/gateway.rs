@@ -1,0 +1,185 @@
+//! A client of etcd's JSON gateway. The gateway writes 64-bit numbers as strings, and omits fields that are zero.
+
+use crate::file::TlsFiles;
+use redoubt_env::Env;
+use redoubt_env::files::read_small;
+use redoubt_executor::{Command, Executor, Failure, Weight};
+use reqwest::{Certificate, Client, Identity, redirect};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use std::error::Error;
+use std::path::PathBuf;
+
+/// The limit for an answer, and for a PEM file.
+const BYTES_MAX: usize = 1 << 20;
+
+pub(super) struct Gateway {
+    env: Env,
+    executor: Executor,
+    client: Option<(Pems, Client)>,
+}
+
+/// The contents of the authority's, the certificate's and the key's file.
+type Pems = [Option<Vec<u8>>; 3];
+
+#[derive(Deserialize)]
+pub(super) struct Header {
+    #[serde(deserialize_with = "number")]
+    pub(super) cluster_id: u64,
+    #[serde(deserialize_with = "number")]
+    pub(super) member_id: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Status {
+    pub(super) header: Header,
+    /// Zero if it knows no leader.
+    #[serde(default, deserialize_with = "number")]
+    pub(super) leader: u64,
+    #[serde(default, deserialize_with = "number")]
+    pub(super) raft_term: u64,
+    /// Versions before 3.4 lack this field, so they never get a request. They would add a learner as a voter.
+    #[serde(deserialize_with = "number")]
+    pub(super) raft_applied_index: u64,
+    #[serde(default)]
+    pub(super) is_learner: bool,
+}
+
+#[derive(Deserialize)]
+pub(super) struct MemberList {
+    pub(super) header: Header,
+    pub(super) members: Vec<ListedMember>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ListedMember {
+    #[serde(rename = "ID", deserialize_with = "number")]
+    pub(super) id: u64,
+    #[serde(default)]
+    pub(super) name: String,
+    #[serde(rename = "peerURLs")]
+    pub(super) peer_urls: Vec<String>,
+    #[serde(default, rename = "clientURLs")]
+    pub(super) client_urls: Vec<String>,
+    #[serde(default, rename = "isLearner")]
+    pub(super) is_learner: bool,
+}
+
+impl Gateway {
+    pub(super) fn new(env: &Env, executor: &Executor) -> Self {
+        Gateway {
+            env: env.clone(),
+            executor: executor.clone(),
+            client: None,
+        }
+    }
+
+    /// Reads the TLS files, and makes a new client if they have changed.
+    pub(super) fn configure(&mut self, tls: Option<&TlsFiles>) -> Result<(), String> {
+        let read = |path: &PathBuf| {
+            read_small(&**self.env.files(), path, BYTES_MAX)
+                .map_err(|error| format!("can't read {}: {error}", path.display()))
+        };
+        let paths = tls.map_or([None; 3], |tls| {
+            [Some(&tls.ca), tls.cert.as_ref(), tls.key.as_ref()]
+        });
+        let [ca, cert, key] = paths.map(|path| path.map(read).transpose());
+        let pems = [ca?, cert?, key?];
+        if self.client.as_ref().is_none_or(|(old, _)| *old != pems) {
+            let client =
+                client(&pems).map_err(|error| format!("can't use the files of [tls]: {}", cause(&*error)))?;
+            self.client = Some((pems, client));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        method: &str,
+        body: Value,
+    ) -> Result<T, Failure> {
+        let answer = self
+            .call(Weight::Low, url, method, body)
+            .await?
+            .map_err(Failure::Transient)?;
+        serde_json::from_value(answer).map_err(|error| {
+            Failure::Transient(format!("{url} does not answer like etcd 3.4 or later: {error}"))
+        })
+    }
+
+    /// Returns etcd's remark. An objection is no failure: etcd objects to changes for five seconds after a member has connected.
+    pub(super) async fn write(&self, url: &str, method: &str, body: Value) -> Result<String, Failure> {
+        let objection = self.call(Weight::High, url, method, body).await?.err();
+        Ok(objection.unwrap_or_else(|| format!("etcd has accepted {method}")))
+    }
+
+    /// The inner error is etcd's own.
+    async fn call(
+        &self,
+        weight: Weight,
+        url: &str,
+        method: &str,
+        body: Value,
+    ) -> Result<Result<Value, String>, Failure> {
+        let broken = |error: reqwest::Error| Failure::Transient(cause(&error));
+        let (_, client) = self
+            .client
+            .as_ref()
+            .ok_or_else(|| Failure::Refused("the client is not configured".to_owned()))?;
+        let attempt = || async {
+            let request = client.post(format!("{url}/v3/{method}")).body(body.to_string());
+            let (mut response, mut bytes) = (request.send().await.map_err(broken)?, Vec::new());
+            while let Some(chunk) = response.chunk().await.map_err(broken)? {
+                bytes.extend_from_slice(&chunk);
+                if bytes.len() > BYTES_MAX {
+                    return Err(Failure::Transient("the answer is too long".to_owned()));
+                }
+            }
+            let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            Ok(match response.status() {
+                status if status.is_success() => Ok(answer),
+                status => Err(answer["message"]
+                    .as_str()
+                    .map_or_else(|| status.to_string(), str::to_owned)),
+            })
+        };
+        self.executor
+            .run(
+                Command::new(weight, url, format!("call {method}")).once(),
+                attempt,
+            )
+            .await
+    }
+}
+
+fn client([ca, cert, key]: &Pems) -> Result<Client, Box<dyn Error>> {
+    // An error means that a provider is installed already.
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let roots = Certificate::from_pem_bundle(ca.as_deref().unwrap_or_default())?;
+    if ca.is_some() && roots.is_empty() {
+        return Err("ca holds no certificate".into());
+    }
+    let mut builder = Client::builder()
+        .no_proxy()
+        .redirect(redirect::Policy::none())
+        .http1_only()
+        .tls_certs_only(roots);
+    if let (Some(cert), Some(key)) = (cert, key) {
+        builder = builder.identity(Identity::from_pem(&[cert, &b"\n"[..], key].concat())?);
+    }
+    Ok(builder.build()?)
+}
+
+/// The innermost error. reqwest's own says only that a request failed.
+fn cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), cause)
+}
+
+fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    String::deserialize(deserializer)?
+        .parse()
+        .map_err(D::Error::custom)
+}

@@ -1,0 +1,271 @@
+//! The adapter for the journal. It changes the members of `default`, and the nodes carry each change over to the named journals.
+
+use crate::step::Change;
+use crate::world::{Answer, Health, Member, Peer, Report, Roster, Targets};
+use redoubt_client::{
+    Client, ClientConfig, ClientError, Follows, MemberChange, MemberStanding, NodeStatus, Reason, Replacing,
+    WriterError,
+};
+use redoubt_env::Env;
+use redoubt_executor::{Command, Executor, Failure, Weight};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, JournalName, NodeId};
+use std::time::Duration;
+
+/// The executor's name for the nodes. The client asks them side by side, and has its own deadline for each.
+const TARGET: &str = "journal nodes";
+/// How long a request may take. The client or the leader may first wait for a node that hangs.
+const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
+
+pub(crate) struct Journal {
+    env: Env,
+    executor: Executor,
+    nodes: CachedClient,
+    leader: CachedClient,
+}
+
+/// Keeps a client's connections for as long as its configuration stays the same.
+#[derive(Default)]
+struct CachedClient(Option<(Vec<String>, Option<ClusterId>, Client)>);
+
+impl CachedClient {
+    fn get(&mut self, env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Client {
+        self.0
+            .take_if(|(old, pinned, _)| *old != endpoints || *pinned != cluster);
+        let (.., client) = self
+            .0
+            .get_or_insert_with(|| (endpoints.clone(), cluster, connect(env, endpoints, cluster)));
+        client.clone()
+    }
+}
+
+impl Journal {
+    pub(crate) fn new(env: &Env, executor: &Executor) -> Self {
+        Journal {
+            env: env.clone(),
+            executor: executor.clone(),
+            nodes: CachedClient::default(),
+            leader: CachedClient::default(),
+        }
+    }
+
+    pub(crate) async fn observe(&mut self, targets: &Targets) -> Result<Report, Failure> {
+        let addresses = targets.iter().map(|(address, _)| address.clone()).collect();
+        let nodes = self.nodes.get(&self.env, addresses, None);
+        let ask = || async { Ok(nodes.status().await) };
+        let (mut report, mut leader) = (Report::default(), None);
+        for (address, status) in self
+            .executor
+            .run(command(Weight::Low, "ask for the members"), ask)
+            .await?
+        {
+            match status {
+                Ok(status) => {
+                    report.answers.insert(address, answer(&status));
+                    let confirmed = status
+                        .description
+                        .as_ref()
+                        .filter(|d| d.confirmed && !status.standings.is_empty());
+                    leader = confirmed
+                        .map(|d| d.cluster)
+                        .map(|cluster| (cluster, status))
+                        .or(leader);
+                }
+                Err(ClientError::Unavailable(why)) => drop(report.errors.insert(address, why)),
+                Err(error) => drop(report.errors.insert(address, error.to_string())),
+            }
+        }
+        if let Some((cluster, status)) = leader {
+            let leader = self
+                .leader
+                .get(&self.env, vec![status.identity.address], Some(cluster));
+            // This must follow the status. Asked earlier, it could call the previous change complete beside the members of the next.
+            let ask = || async { Ok(unfinished(&leader).await) };
+            report.roster = Some(Roster {
+                cluster: cluster.to_string(),
+                members: status.standings.into_iter().map(member).collect(),
+                unfinished: self
+                    .executor
+                    .run(command(Weight::Low, "list the journals"), ask)
+                    .await?,
+            });
+        }
+        Ok(report)
+    }
+
+    /// The client makes this safe to interrupt, and safe for two operators at once.
+    pub(crate) async fn bootstrap(
+        &self,
+        addresses: &[String],
+        cluster: Option<&str>,
+    ) -> Result<String, Failure> {
+        let nodes = connect(
+            &self.env,
+            addresses.to_vec(),
+            cluster.map(cluster_id).transpose()?,
+        );
+        let attempt = || async { nodes.bootstrap(DEADLINE).await.map_err(failure) };
+        let cluster = self
+            .executor
+            .run(command(Weight::High, "bootstrap the journal"), attempt)
+            .await?;
+        Ok(format!("the cluster is {cluster}"))
+    }
+
+    /// Asks once for a change, and returns the leader's remark. Only a later roster shows whether it took effect.
+    pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
+        let well = roster.voters().filter(|voter| voter.health == Health::Well);
+        let nodes = connect(
+            &self.env,
+            well.map(|voter| voter.peer.address.clone()).collect(),
+            Some(cluster_id(&roster.cluster)?),
+        );
+        let attempt = || self.send(&nodes, roster, change);
+        self.executor
+            .run(command(Weight::High, "change the members"), attempt)
+            .await
+    }
+
+    async fn send(&self, nodes: &Client, roster: &Roster, change: &Change) -> Result<String, Failure> {
+        let answer = match change {
+            Change::Add { address, id, .. } => {
+                let new = self.join(nodes, address, node_id(*id)?).await.map_err(failure)?;
+                // `Add` refuses a name that is in use. The first step of a replacement makes the same learner, and allows it.
+                match roster
+                    .members
+                    .iter()
+                    .find(|old| old.peer.name.as_ref() == Some(&new.name))
+                {
+                    Some(old) => {
+                        nodes
+                            .replace_member(&node_id(Some(old.peer.id))?.to_string(), &new, DEADLINE)
+                            .await
+                    }
+                    None => nodes.change_member(&MemberChange::Add(new), DEADLINE).await,
+                }
+            }
+            Change::Promote(peer) => {
+                let learner = redoubt_client::Member {
+                    node: node_id(Some(peer.id))?,
+                    name: peer.to_string(),
+                    address: peer.address.clone(),
+                };
+                nodes.change_member(&MemberChange::Add(learner), DEADLINE).await
+            }
+            Change::Remove(peer) => {
+                nodes
+                    .change_member(
+                        &MemberChange::Remove(node_id(Some(peer.id))?.to_string()),
+                        DEADLINE,
+                    )
+                    .await
+            }
+        };
+        match answer {
+            Ok(Replacing::Done) => Ok("the leader has accepted it".to_owned()),
+            Ok(Replacing::GoesOn(remark)) => Ok(remark),
+            Err(WriterError::Refused {
+                reason: Reason::Invalid | Reason::WrongCluster | Reason::Forbidden,
+                message,
+                ..
+            }) => Err(Failure::Refused(message)),
+            Err(error) => Ok(error.to_string()),
+        }
+    }
+
+    /// Tells an empty node which cluster it belongs to.
+    async fn join(
+        &self,
+        nodes: &Client,
+        address: &str,
+        node: NodeId,
+    ) -> Result<redoubt_client::Member, ClientError> {
+        let described = nodes.describe(RPC_DEADLINE).await?;
+        let first = described.lineage.steps().next().map(|step| step.replid);
+        let first = first.ok_or_else(|| ClientError::Unavailable("it has no replid yet".to_owned()))?;
+        let newcomer = connect(&self.env, vec![address.to_owned()], None);
+        let identity = newcomer.identify(address).await?;
+        newcomer.join(address, described.cluster, first, node).await?;
+        Ok(redoubt_client::Member {
+            node,
+            name: identity.name,
+            address: identity.address,
+        })
+    }
+}
+
+async fn unfinished(leader: &Client) -> Option<String> {
+    let list = match leader.journals(Duration::ZERO).await {
+        Ok(list) if list.confirmed => list,
+        Ok(_) => return Some("no quorum confirms the list of journals".to_owned()),
+        Err(error) => return Some(format!("can't list the journals: {error}")),
+    };
+    let mut named = list.journals.iter().filter(|journal| !journal.name.is_default());
+    let behind = named.find(|journal| journal.members_done != Some(true))?;
+    let note = Some(behind.members_note.as_str()).filter(|note| !note.is_empty());
+    Some(format!(
+        "journal {} has yet to follow the members: {}",
+        behind.name,
+        note.unwrap_or("the leader is checking it")
+    ))
+}
+
+fn answer(status: &NodeStatus) -> Answer {
+    Answer {
+        id: status.identity.node.get(),
+        address: status.identity.address.clone(),
+        cluster: status.identity.cluster.map(|cluster| cluster.to_string()),
+        knows: status.members.iter().map(|member| member.node.get()).collect(),
+    }
+}
+
+fn member(standing: MemberStanding) -> Member {
+    Member {
+        health: match standing.follows() {
+            Follows::Level => Health::Well,
+            Follows::Lags => Health::Doubtful,
+            Follows::Missing => Health::Down,
+        },
+        votes: standing.votes,
+        client: Some(standing.member.address.clone()),
+        peer: Peer {
+            id: standing.member.node.get(),
+            name: Some(standing.member.name),
+            address: standing.member.address,
+        },
+    }
+}
+
+fn connect(env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Client {
+    let journal = JournalName::default();
+    Client::new(
+        env.clone(),
+        ClientConfig {
+            endpoints,
+            journal,
+            cluster,
+        },
+    )
+}
+
+/// Each command has one try, since the next one needs a new plan.
+fn command(weight: Weight, what: &str) -> Command {
+    Command::new(weight, TARGET, what).lasting(DEADLINE).once()
+}
+
+fn node_id(id: Option<u64>) -> Result<NodeId, Failure> {
+    id.and_then(NodeId::new)
+        .ok_or_else(|| Failure::Refused("the step has no node id".to_owned()))
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, Failure> {
+    text.parse::<ClusterId>()
+        .map_err(|error| Failure::Refused(error.to_string()))
+}
+
+fn failure(error: ClientError) -> Failure {
+    match error {
+        ClientError::Refused { message, .. } => Failure::Refused(message),
+        error => Failure::Transient(error.to_string()),
+    }
+}

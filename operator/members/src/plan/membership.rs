@@ -1,0 +1,273 @@
+//! The rules for a service with a quorum.
+
+use super::processes::configure;
+use super::{Planner, on_host, take};
+use crate::file::{Listed, MEMBERS_MAX};
+use crate::step::{Change, Plan, Request, Verb};
+use crate::world::{Health, Member, Process, Roster};
+use crate::{Service, flags};
+use redoubt_config::duration_shown;
+
+impl Planner<'_> {
+    pub(super) fn with_quorum(&self, roster: &Roster) -> Plan {
+        self.refuse_too_few(roster, "", |_| true)
+            .or_else(|| self.correct_settings())
+            // This precedes the wait for the last change, which a dead member may be holding up.
+            .or_else(|| self.remove_useless(roster))
+            .or_else(|| {
+                self.refuse_too_few(roster, " alive", |voter| self.world.health(voter) != Health::Down)
+            })
+            .or_else(|| roster.unfinished.clone().map(Plan::Wait))
+            .or_else(|| self.discard_leftover(roster))
+            .or_else(|| self.advance_learner(roster))
+            .or_else(|| self.remove_surplus(roster))
+            .or_else(|| self.add_missing(roster))
+            .or_else(|| self.wait_for_voters(roster, None))
+            .or_else(|| self.wait_for_hosts(roster))
+            .or_else(|| self.roll_out_settings())
+            .unwrap_or(Plan::Settled)
+    }
+
+    /// A file must keep half of the voters. Half, not a majority, so that two can become one, and a file may change while a fourth
+    /// voter is there.
+    fn refuse_too_few(&self, roster: &Roster, state: &str, counts: impl Fn(&Member) -> bool) -> Option<Plan> {
+        let (listed, dropped): (Vec<_>, Vec<_>) = roster
+            .voters()
+            .partition(|voter| self.file.entry(voter).is_some());
+        let (kept, all) = (
+            listed.into_iter().filter(|voter| counts(voter)).count(),
+            roster.voters().count(),
+        );
+        let dropped: Vec<_> = dropped.iter().map(|voter| voter.peer.to_string()).collect();
+        (2 * kept < all && !dropped.is_empty()).then(|| {
+            Plan::Refuse(format!(
+                "it drops or moves {}, and keeps only {kept} of the {all} voters{state}: keep at least half, and change the rest afterwards",
+                dropped.join(", ")
+            ))
+        })
+    }
+
+    /// Removes a member that adds nothing to the quorum. A dead voter goes before its successor comes: two of two need no more
+    /// than two of three, but two of four are too few if the successor fails.
+    fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
+        roster.members.iter().find_map(|member| {
+            // A voter that a restart may bring back should serve until its successor votes.
+            let outage = self.outages.get(&member.peer.address);
+            let is_down = self.world.health(member) == Health::Down
+                && outage.is_none_or(|outage| outage.with_quorum >= self.file.hung_after);
+            let why = match self.file.entry(member) {
+                _ if self.world.has_lost_its_data(member) => "it has lost its data".to_owned(),
+                None if is_down || !member.votes => unlisted(member),
+                Some(listed)
+                    if self.world.reachable_host(listed).is_some() && self.is_overdue(&listed.address) =>
+                {
+                    format!("it has been down for {}", duration_shown(self.file.replace_after))
+                }
+                _ => return None,
+            };
+            let others = || roster.voters().filter(|voter| voter.peer != member.peer);
+            let well = others().filter(|voter| self.world.health(voter) == Health::Well);
+            (2 * well.count() > others().count()).then(|| change(Change::Remove(member.peer.clone()), why))
+        })
+    }
+
+    fn advance_learner(&self, roster: &Roster) -> Option<Plan> {
+        let learner = roster.members.iter().find(|member| !member.votes)?;
+        let step = self
+            .file
+            .entry(learner)
+            .and_then(|listed| match learner.peer.name {
+                None => self.start_learner(roster, listed),
+                Some(_) => self.promote(listed, learner),
+            });
+        Some(step.unwrap_or_else(|| self.wait_for(learner)))
+    }
+
+    /// Starts a learner of etcd, whose flags must name exactly the current members.
+    fn start_learner(&self, roster: &Roster, listed: &Listed) -> Option<Plan> {
+        if listed.host.is_none() {
+            return Some(Plan::Wait(format!(
+                "{} is a learner without a host: start it with --initial-cluster-state=existing",
+                listed.name
+            )));
+        }
+        let (host, workload) = (self.world.reachable_host(listed)?, flags::joining(listed, roster));
+        match self.world.process(listed) {
+            Some(process) if process.has_ended() && !flags::is_sealed(&process.workload) => {
+                configure(process, workload)
+            }
+            None if !self
+                .world
+                .processes
+                .iter()
+                .any(|process| process.obstructs(listed)) =>
+            {
+                Some(on_host(
+                    Verb::Start,
+                    host,
+                    workload,
+                    "it is a learner that has never run",
+                ))
+            }
+            _ => None,
+        }
+    }
+
+    fn promote(&self, listed: &Listed, learner: &Member) -> Option<Plan> {
+        if self.world.health(learner) != Health::Well {
+            return None;
+        }
+        // Only the host can confirm that the learner is sealed. A restart costs nothing before it votes.
+        let update = match listed.host {
+            Some(_) => self.update(listed, self.world.process(listed)?),
+            None => None,
+        };
+        update.or_else(|| Some(change(Change::Promote(learner.peer.clone()), "it has caught up")))
+    }
+
+    /// Removes a working voter once its successor votes.
+    fn remove_surplus(&self, roster: &Roster) -> Option<Plan> {
+        let unlisted_voters = roster.voters().filter(|voter| self.file.entry(voter).is_none());
+        let voter = unlisted_voters.min_by_key(|voter| self.world.health(voter) == Health::Well)?;
+        (roster.voters().count() > self.file.members.len()
+            && self.wait_for_voters(roster, Some(voter)).is_none())
+        .then(|| change(Change::Remove(voter.peer.clone()), unlisted(voter)))
+    }
+
+    fn add_missing(&self, roster: &Roster) -> Option<Plan> {
+        let missing = self
+            .file
+            .members
+            .iter()
+            .filter(|listed| !roster.members.iter().any(|member| listed.is(member)));
+        let (free, obstructed): (Vec<_>, Vec<_>) =
+            missing.partition(|listed| self.obstacle(roster, listed).is_none());
+        // The cluster shrinks to make room only when it can't grow, so it is never more than one voter short.
+        let next = if free.is_empty() { obstructed } else { free };
+        next.into_iter()
+            .map(|listed| self.add(roster, listed))
+            .min_by_key(|plan| matches!(plan, Plan::Wait(_)))
+    }
+
+    /// The member that must go before `listed` can come.
+    fn obstacle<'r>(&self, roster: &'r Roster, listed: &Listed) -> Option<&'r Member> {
+        let leaving = || {
+            roster
+                .members
+                .iter()
+                .filter(|member| self.file.entry(member).is_none())
+        };
+        let obstructs = |member: &&Member| {
+            listed.uses(&member.peer.address)
+                || self
+                    .world
+                    .process_of(member)
+                    .is_some_and(|process| process.obstructs(listed))
+        };
+        leaving()
+            .find(obstructs)
+            .or_else(|| leaving().next().filter(|_| roster.members.len() >= MEMBERS_MAX))
+    }
+
+    fn add(&self, roster: &Roster, listed: &Listed) -> Plan {
+        let (world, name) = (self.world, &listed.name);
+        if let Some(wait) = self.wait_for_host(listed) {
+            return wait;
+        }
+        if let Some(old) = self.obstacle(roster, listed) {
+            let why = format!("{}, and {name} needs its place", unlisted(old));
+            return self
+                .wait_for_voters(roster, Some(old))
+                .unwrap_or_else(|| change(Change::Remove(old.peer.clone()), why));
+        }
+        let is_in_the_way =
+            |p: &&Process| p.obstructs(listed) || (world.service == Service::Etcd && p.is(listed));
+        if let Some(process) = world.processes.iter().find(is_in_the_way) {
+            return Plan::Wait(format!("{process} still has the place of the new {name}"));
+        }
+        let why = "it is listed, but not a member";
+        let (first, id) = match (world.service, &listed.host) {
+            // etcd refuses a learner unless all voters are connected.
+            (Service::Etcd, _) => (self.wait_for_voters(roster, None), None),
+            (Service::Journal, Some(host)) if world.process(listed).is_none() => {
+                return on_host(Verb::Start, host, flags::workload(world.service, listed), why);
+            }
+            (Service::Journal, _) => (
+                self.wait_for_node(listed),
+                world.answer(&listed.address).map(|answer| answer.id),
+            ),
+        };
+        let (name, address) = (name.clone(), listed.address.clone());
+        first.unwrap_or_else(|| change(Change::Add { name, address, id }, why))
+    }
+
+    fn wait_for_voters(&self, roster: &Roster, except: Option<&Member>) -> Option<Plan> {
+        let mut voters = roster
+            .voters()
+            .filter(|voter| except.is_none_or(|except| except.peer != voter.peer));
+        voters
+            .find(|voter| self.world.health(voter) != Health::Well)
+            .map(|voter| self.wait_for(voter))
+    }
+
+    fn wait_for(&self, member: &Member) -> Plan {
+        let for_host = self
+            .file
+            .entry(member)
+            .and_then(|listed| self.wait_for_host(listed));
+        let peer = &member.peer;
+        for_host.unwrap_or_else(|| {
+            Plan::Wait(format!(
+                "{peer} is not well: {}",
+                self.world.symptom(&peer.address)
+            ))
+        })
+    }
+
+    fn wait_for_host(&self, listed: &Listed) -> Option<Plan> {
+        let host = listed
+            .host
+            .as_ref()
+            .filter(|_| self.world.reachable_host(listed).is_none())?;
+        Some(Plan::Wait(format!(
+            "{host} is silent: if it is gone for good, give {} another host",
+            listed.name
+        )))
+    }
+
+    /// Waits until the hosts run the members and nothing else.
+    fn wait_for_hosts(&self, roster: &Roster) -> Option<Plan> {
+        let misplaced = self.file.members.iter().find_map(|listed| {
+            let host = listed
+                .host
+                .as_ref()
+                .filter(|_| self.world.process(listed).is_none())?;
+            let why = format!(
+                "{} works, but {host} does not run it: stop it, and it is replaced",
+                listed.name
+            );
+            self.wait_for_host(listed).or(Some(Plan::Wait(why)))
+        });
+        misplaced.or_else(|| {
+            let mut processes = self.world.processes.iter();
+            let stray = processes.find(|process| {
+                !roster
+                    .members
+                    .iter()
+                    .any(|member| self.world.may_run(process, member))
+            })?;
+            Some(Plan::Wait(match stray.removing {
+                true => format!("{stray} is being discarded"),
+                false => format!("{stray} is no member, but may have the data of another cluster"),
+            }))
+        })
+    }
+}
+
+fn change(change: Change, why: impl Into<String>) -> Plan {
+    take(Request::Change(change), why)
+}
+
+fn unlisted(member: &Member) -> String {
+    format!("the file does not list it at {}", member.peer.address)
+}

@@ -1,0 +1,176 @@
+//! Random histories of edits, faults, stale observations and interrupted steps.
+
+use super::simulation::{Fault, HOSTS, Simulation, file};
+use crate::outage::Outages;
+use crate::step::{Plan, Request, Step};
+use crate::{Service, flags};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+/// More seconds than any repair takes.
+const ENOUGH: u32 = 300;
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// Replaces the file's word with this index. An empty word removes a member.
+    Edit(usize, String),
+    Setting(u8),
+    Fault(Fault, usize),
+    Tick,
+    /// The operator works undisturbed for some seconds.
+    Run(u32),
+    /// The operator plans from its last look at the hosts.
+    Plan,
+    /// It takes the planned step, and is interrupted after so many requests.
+    Perform(usize),
+    /// It dies, while its request to the service may be under way.
+    Crash,
+    /// That request arrives, after any number of later steps.
+    Arrive,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    use Fault::*;
+    let faults = vec![
+        Kill,
+        Hang,
+        Lag,
+        Wipe,
+        Corrupt,
+        Reinstall,
+        SilenceAgent,
+        CutOff,
+        Heal,
+        Heal,
+        Heal,
+        Heal,
+    ];
+    prop_oneof![
+        4 => (0..5usize, "([a-f][1-6]'?)?").prop_map(|(index, word)| Event::Edit(index, word)),
+        1 => (0..3u8).prop_map(Event::Setting),
+        4 => (select(faults), 1..=6usize).prop_map(|(fault, host)| Event::Fault(fault, host)),
+        2 => Just(Event::Tick),
+        4 => (1..12u32).prop_map(Event::Run),
+        5 => Just(Event::Plan),
+        5 => (0..4usize).prop_map(Event::Perform),
+        1 => Just(Event::Crash),
+        1 => Just(Event::Arrive),
+    ]
+}
+
+fn live_through(service: Service, head_start: u32, events: Vec<Event>) -> Simulation {
+    let (mut words, mut setting) = (["a1", "b2", "c3", "", ""].map(String::from), String::new());
+    let mut simulation = Simulation::new(service, &words.join(" "));
+    simulation.run(head_start);
+    let (mut look, mut planned, mut under_way) = (simulation.look(), None::<Step>, None);
+    for event in events {
+        match event {
+            Event::Edit(index, word) => words[index] = word,
+            Event::Setting(value) => setting = value.to_string(),
+            Event::Fault(fault, host) => fault.strike(&mut simulation, host),
+            Event::Tick => simulation.tick(),
+            Event::Run(seconds) => {
+                simulation.run(seconds);
+                (look, planned) = (simulation.look(), None);
+            }
+            Event::Plan => {
+                planned = match simulation.plan(look) {
+                    Plan::Take { step, .. } => Some(step),
+                    _ => None,
+                };
+                look = simulation.look();
+            }
+            Event::Perform(requests) => {
+                planned.take().inspect(|step| simulation.perform(step, requests));
+                look = simulation.look();
+            }
+            Event::Crash => {
+                simulation.outages = Outages::default();
+                under_way = planned
+                    .take()
+                    .filter(|step| matches!(*step.request, Request::Change(_)));
+            }
+            Event::Arrive => under_way
+                .take()
+                .iter()
+                .for_each(|step| simulation.perform(step, usize::MAX)),
+        }
+        if let Ok(file) = file(service, &words.join(" "), &setting) {
+            simulation.file = file;
+        }
+    }
+    simulation
+}
+
+fn converge(mut simulation: Simulation) {
+    (1..=HOSTS).for_each(|host| Fault::Heal.strike(&mut simulation, host));
+    if simulation.has_data() && !simulation.can_recover() {
+        let ids =
+            |simulation: &Simulation| Vec::from_iter(simulation.members.iter().map(|(peer, _)| peer.id));
+        let before = ids(&simulation);
+        assert_ne!(simulation.run(ENOUGH / 10).1, Plan::Settled);
+        assert_eq!(ids(&simulation), before, "members changed without a quorum");
+        return;
+    }
+    let (mut steps, mut plan) = simulation.run(ENOUGH);
+    if let Plan::Refuse(why) = &plan {
+        let voters: Vec<_> = simulation
+            .members
+            .iter()
+            .filter(|(_, votes)| *votes)
+            .map(|(peer, _)| peer)
+            .collect();
+        let listed = &simulation.file.members;
+        let kept = voters.iter().filter(|peer| {
+            listed
+                .iter()
+                .any(|l| l.address == peer.address && Some(&l.name) == peer.name.as_ref())
+        });
+        assert!(2 * kept.count() < voters.len(), "a good file is refused: {why}");
+        // The user lists the present voters again.
+        let mut words = Vec::from_iter(voters.iter().map(|peer| {
+            let place = peer.address.rsplit('h').next().unwrap();
+            format!("{peer}{}", place.replace(":1", "").replace(":2", "'"))
+        }));
+        words.sort();
+        words.dedup_by_key(|word| word.chars().next());
+        simulation.file = file(simulation.service, &words.join(" "), "").unwrap();
+        (steps, plan) = simulation.run(ENOUGH);
+    }
+    assert_eq!(
+        plan,
+        Plan::Settled,
+        "after {:?}",
+        Vec::from_iter(steps.iter().map(Step::to_string))
+    );
+    let listed = &simulation.file.members;
+    assert_eq!(
+        (simulation.members.len(), simulation.servers.len()),
+        (listed.len(), listed.len())
+    );
+    for listed in listed {
+        let (peer, votes) = simulation
+            .members
+            .iter()
+            .find(|(peer, _)| peer.address == listed.address)
+            .unwrap();
+        assert!(votes);
+        assert_eq!(
+            simulation.working(peer.id).unwrap().running,
+            Some(flags::workload(simulation.service, listed))
+        );
+    }
+}
+
+proptest! {
+    #[test]
+    fn design_3_the_journal_converges_safely_after_any_history(head_start in 0..8u32, events in vec(event(), 0..80)) {
+        converge(live_through(Service::Journal, head_start, events));
+    }
+
+    #[test]
+    fn design_3_etcd_converges_safely_after_any_history(head_start in 0..24u32, events in vec(event(), 0..80)) {
+        converge(live_through(Service::Etcd, head_start, events));
+    }
+}

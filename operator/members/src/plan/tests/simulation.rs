@@ -1,0 +1,529 @@
+//! Hosts and a service that behave like the real ones. The simulation panics when a step breaks an invariant.
+//!
+//! A file is written as words: `a1` is the member `a` on the host `h1`, and `a1'` has another port.
+
+use crate::file::MembersFile;
+use crate::outage::Outages;
+use crate::plan::Planner;
+use crate::step::{Change, Plan, Request, Step, Verb};
+use crate::world::{Answer, Health, Member, Peer, Process, Report, Roster, World};
+use crate::{Service, flags};
+use redoubt_workload::{Container, Kind, Status, Workload};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+pub(super) const HOSTS: usize = 9;
+/// Members with this value of their one setting do not start.
+pub(super) const BAD: &str = "bad";
+
+pub(super) struct Simulation {
+    pub(super) service: Service,
+    pub(super) file: MembersFile,
+    pub(super) outages: Outages,
+    pub(super) servers: Vec<Server>,
+    /// Hosts whose agent does not answer.
+    pub(super) silent: BTreeSet<String>,
+    /// Hosts where nothing answers.
+    pub(super) cut_off: BTreeSet<String>,
+    /// The true membership, with each member's vote.
+    pub(super) members: Vec<(Peer, bool)>,
+    /// Seconds until the named journals have followed the last change.
+    pub(super) unfinished: u32,
+    cluster: u64,
+    last_id: u64,
+}
+
+pub(super) struct Server {
+    pub(super) host: String,
+    pub(super) workload: Workload,
+    /// The workload that the process was started with.
+    pub(super) running: Option<Workload>,
+    pub(super) hangs: bool,
+    pub(super) lags: bool,
+    pub(super) disk: Option<Disk>,
+    incarnation: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Disk {
+    id: u64,
+    pub(super) cluster: Option<u64>,
+    pub(super) knows: Vec<u64>,
+    pub(super) is_corrupt: bool,
+}
+
+pub(super) fn file(service: Service, words: &str, setting: &str) -> Result<MembersFile, String> {
+    let mut text = format!("hung-after = '5s'\nreplace-after = '20s'\nsettings.x = '{setting}'\n");
+    for word in words.split_whitespace() {
+        let (name, host, port) = (&word[..1], &word[1..2], word.len() - 1);
+        text += &format!("[members.{name}]\nhost = 'h{host}'\naddress = 'h{host}:{port}'\n");
+        if service == Service::Etcd {
+            text += &format!("client = 'h{host}:1{port}'\n");
+        }
+    }
+    MembersFile::parse(service, text.as_bytes())
+}
+
+impl Simulation {
+    pub(super) fn new(service: Service, words: &str) -> Self {
+        Simulation {
+            service,
+            file: file(service, words, "").unwrap(),
+            outages: Outages::default(),
+            servers: Vec::new(),
+            silent: BTreeSet::new(),
+            cut_off: BTreeSet::new(),
+            members: Vec::new(),
+            unfinished: 0,
+            cluster: 0,
+            last_id: 0,
+        }
+    }
+
+    /// Lets an undisturbed operator work. Returns its steps, and its last plan without a step.
+    pub(super) fn run(&mut self, seconds: u32) -> (Vec<Step>, Plan) {
+        let (mut steps, mut last) = (Vec::new(), Plan::Wait(String::new()));
+        for _ in 0..seconds {
+            match self.plan(self.look()) {
+                Plan::Settled => return (steps, Plan::Settled),
+                Plan::Take { step, .. } => {
+                    self.check_quorum_survives(&step);
+                    self.perform(&step, usize::MAX);
+                    steps.push(step);
+                }
+                plan => last = plan,
+            }
+            self.tick();
+        }
+        (steps, last)
+    }
+
+    /// What the hosts say.
+    pub(super) fn look(&self) -> World {
+        let answers = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
+        let process = |server: &Server| {
+            let (address, client) = flags::addresses(self.service, &server.workload).unwrap();
+            Process {
+                host: server.host.clone(),
+                address: address.clone(),
+                client: client.clone(),
+                workload: server.workload.clone(),
+                removing: false,
+                container: Container {
+                    name: server.host.clone(),
+                    incarnation: server.incarnation.to_string(),
+                    address: None,
+                    status: server
+                        .running
+                        .as_ref()
+                        .map_or(Status::Ended("it exited".to_owned()), |_| Status::Running),
+                    outdated: server
+                        .running
+                        .as_ref()
+                        .is_some_and(|running| *running != server.workload),
+                    has_data: server.disk.is_some(),
+                },
+            }
+        };
+        let hosts = (1..=HOSTS).map(|n| format!("h{n}"));
+        World {
+            service: self.service,
+            hosts: hosts.map(|host| (host.clone(), answers(&host))).collect(),
+            processes: self
+                .servers
+                .iter()
+                .filter(|server| answers(&server.host))
+                .map(process)
+                .collect(),
+            report: Report::default(),
+        }
+    }
+
+    /// Adds what the service says now to a look at the hosts, and plans.
+    pub(super) fn plan(&mut self, mut world: World) -> Plan {
+        for server in self.servers.iter().filter(|server| self.answers(server)) {
+            let (disk, address) = (
+                server.disk.as_ref().unwrap(),
+                self.address(server.running.as_ref().unwrap()),
+            );
+            let answer = Answer {
+                id: disk.id,
+                address: address.clone(),
+                cluster: disk.cluster.map(|id| id.to_string()),
+                knows: disk.knows.clone(),
+            };
+            world.report.answers.insert(address, answer);
+        }
+        let member = |(peer, votes): &(Peer, bool)| Member {
+            peer: peer.clone(),
+            client: None,
+            votes: *votes,
+            health: match self.working(peer.id) {
+                Some(server) if server.lags => Health::Doubtful,
+                Some(_) => Health::Well,
+                None => Health::Down,
+            },
+        };
+        world.report.roster = self.has_quorum(&self.voters()).then(|| Roster {
+            cluster: self.cluster.to_string(),
+            members: self.members.iter().map(member).collect(),
+            unfinished: (self.unfinished > 0).then(|| "a named journal is behind".to_owned()),
+        });
+        self.outages.observe(&self.file, &world, Duration::from_secs(1));
+        let planner = Planner {
+            file: &self.file,
+            world: &world,
+            outages: &self.outages,
+            nonce: self.last_id,
+        };
+        planner.plan()
+    }
+
+    /// One second passes: agents restart what has ended, and the leader replicates.
+    pub(super) fn tick(&mut self) {
+        (0..self.servers.len()).for_each(|index| self.start(index));
+        if !self.has_quorum(&self.voters()) {
+            return;
+        }
+        self.unfinished = self.unfinished.saturating_sub(1);
+        let ids: Vec<_> = self.members.iter().map(|(peer, _)| peer.id).collect();
+        for index in 0..self.servers.len() {
+            let answers = self.answers(&self.servers[index]);
+            let server = &mut self.servers[index];
+            let Some(disk) = server
+                .disk
+                .as_mut()
+                .filter(|disk| answers && disk.cluster.is_some())
+            else {
+                continue;
+            };
+            match (
+                self.members.iter_mut().find(|(peer, _)| peer.id == disk.id),
+                self.service,
+            ) {
+                (Some(_), Service::Journal) => disk.knows = ids.clone(),
+                (Some((peer, _)), Service::Etcd) => peer.name = Some(server.workload.name.clone()),
+                (None, Service::Etcd) => server.running = None,
+                (None, Service::Journal) => {}
+            }
+        }
+    }
+
+    /// Checks a step against the state in which it was planned, without the help of the service's own checks.
+    pub(super) fn check_quorum_survives(&self, step: &Step) {
+        let voters = self.voters();
+        let stopped = match &*step.request {
+            Request::Change(change) => {
+                assert!(
+                    self.has_quorum(&self.voters_after(change)),
+                    "{step} costs the quorum"
+                );
+                let Change::Remove(peer) = change else { return };
+                self.working(peer.id)
+            }
+            Request::Host {
+                host,
+                workload,
+                verb: Verb::Restart { .. },
+            } => self.find(host, workload).map(|index| &self.servers[index]),
+            _ => None,
+        };
+        let id = stopped
+            .and_then(|server| server.disk.as_ref())
+            .map(|disk| disk.id);
+        if id.is_some_and(|id| voters.contains(&id) && self.working(id).is_some()) {
+            assert!(
+                voters.iter().all(|id| self.working(*id).is_some()),
+                "{step} while a voter is down"
+            );
+            assert_eq!(self.unfinished, 0, "{step} while named journals are behind");
+        }
+    }
+
+    /// Carries out a step, which may be stale. It is interrupted after `requests` requests.
+    pub(super) fn perform(&mut self, step: &Step, requests: usize) {
+        self.outages.attempt(self.service, step);
+        let has_lease = self.service == Service::Etcd || self.has_quorum(&self.voters());
+        match &*step.request {
+            _ if requests == 0 || (step.needs_lease() && !has_lease) => {}
+            Request::Host { host, .. } if self.silent.contains(host) || self.cut_off.contains(host) => {}
+            Request::Host { host, workload, verb } => self.on_host(host, workload, verb),
+            Request::Bootstrap { addresses, cluster } => {
+                self.bootstrap(addresses, cluster.is_none(), requests)
+            }
+            Request::Change(change) => self.change(change, requests),
+        }
+    }
+
+    fn on_host(&mut self, host: &str, workload: &Workload, verb: &Verb) {
+        match (verb, self.find(host, workload)) {
+            (Verb::Discard, Some(index)) => {
+                let id = self.servers.remove(index).disk.map(|disk| disk.id);
+                assert!(
+                    self.members.iter().all(|(peer, _)| Some(peer.id) != id),
+                    "a member's data is discarded"
+                );
+            }
+            (Verb::Restart { .. }, Some(index)) => {
+                self.servers[index].running = None;
+                self.start(index);
+            }
+            (Verb::Revive, Some(index)) => self.start(index),
+            (_, Some(index)) => self.servers[index].workload = workload.clone(),
+            (Verb::Discard | Verb::Revive | Verb::Restart { .. }, None) => {}
+            (_, None) => {
+                self.servers.push(Server {
+                    host: host.to_owned(),
+                    workload: workload.clone(),
+                    running: None,
+                    hangs: false,
+                    lags: false,
+                    disk: None,
+                    incarnation: 0,
+                });
+                self.start(self.servers.len() - 1);
+            }
+        }
+    }
+
+    fn start(&mut self, index: usize) {
+        let (server, id) = (&self.servers[index], self.last_id + 1);
+        let (workload, address) = (server.workload.clone(), self.address(&server.workload));
+        let settings = match &workload.kind {
+            Kind::Node(node) => &node.settings,
+            Kind::Etcd(etcd) => &etcd.settings,
+            other => panic!("{other:?} is no member"),
+        };
+        let is_taken = self
+            .servers
+            .iter()
+            .flat_map(|other| &other.running)
+            .any(|other| self.address(other) == address);
+        if server.running.is_some()
+            || is_taken
+            || settings["x"] == BAD
+            || server.disk.as_ref().is_some_and(|disk| disk.is_corrupt)
+        {
+            return;
+        }
+        self.last_id = id;
+        if server.disk.is_none() {
+            let (id, cluster) = match self.service {
+                Service::Journal => (id, None),
+                Service::Etcd if settings["initial-cluster-state"] == "new" => {
+                    self.create(vec![Peer {
+                        id,
+                        name: Some(workload.name.clone()),
+                        address,
+                    }]);
+                    (id, Some(self.cluster))
+                }
+                Service::Etcd => match self.id_for_empty_etcd(&address, &settings["initial-cluster"]) {
+                    Some(id) => (id, Some(self.cluster)),
+                    None => return,
+                },
+            };
+            self.servers[index].disk = Some(Disk {
+                id,
+                cluster,
+                ..Disk::default()
+            });
+        }
+        let server = &mut self.servers[index];
+        (server.running, server.hangs, server.incarnation) = (Some(workload), false, id);
+    }
+
+    fn id_for_empty_etcd(&self, address: &str, initial_cluster: &str) -> Option<u64> {
+        let urls: BTreeSet<_> = initial_cluster
+            .split(',')
+            .map(|pair| pair.split_once('=').unwrap().1)
+            .collect();
+        let peers = || self.members.iter().map(|(peer, _)| peer);
+        if urls != peers().map(|peer| peer.address.as_str()).collect()
+            || peers().all(|peer| self.working(peer.id).is_none())
+        {
+            return None;
+        }
+        let id = peers().find(|peer| peer.address == address)?.id;
+        assert!(!self.voters().contains(&id), "a voter rejoins without its data");
+        Some(id)
+    }
+
+    fn create(&mut self, founders: Vec<Peer>) {
+        assert!(!self.has_data(), "a second cluster is created");
+        self.cluster += 1;
+        self.members = founders.into_iter().map(|peer| (peer, true)).collect();
+    }
+
+    fn bootstrap(&mut self, addresses: &[String], is_new: bool, requests: usize) {
+        let peer = |address: &String| {
+            let mut answering = self.servers.iter().filter(|server| self.answers(server));
+            let server =
+                answering.find(|server| self.address(server.running.as_ref().unwrap()) == *address)?;
+            Some(Peer {
+                id: server.disk.as_ref()?.id,
+                name: Some(server.workload.name.clone()),
+                address: address.clone(),
+            })
+        };
+        let Some(peers) = addresses.iter().map(peer).collect::<Option<Vec<_>>>() else {
+            return;
+        };
+        if is_new {
+            self.create(peers.clone());
+        }
+        let (voters, cluster) = (self.voters(), self.cluster);
+        for peer in peers
+            .iter()
+            .filter(|peer| voters.contains(&peer.id))
+            .take(requests)
+        {
+            let disk = self.disk(peer.id).unwrap();
+            (disk.cluster, disk.knows) = (Some(cluster), voters.clone());
+        }
+    }
+
+    fn change(&mut self, change: &Change, requests: usize) {
+        let (before, after, cluster) = (self.voters(), self.voters_after(change), self.cluster);
+        if !self.has_quorum(&before) || !self.has_quorum(&after) {
+            return;
+        }
+        match change {
+            Change::Add { address, .. } if self.members.iter().any(|(peer, _)| peer.address == *address) => {}
+            Change::Add { name, address, id } => {
+                if let Some(id) = id {
+                    let Some(disk) = self.disk(*id) else { return };
+                    disk.cluster = Some(cluster);
+                }
+                self.last_id += 1;
+                let peer = Peer {
+                    id: id.unwrap_or(self.last_id),
+                    name: id.map(|_| name.clone()),
+                    address: address.clone(),
+                };
+                self.members.extend((requests > 1).then_some((peer, false)));
+            }
+            Change::Promote(learner) => self
+                .members
+                .iter_mut()
+                .for_each(|(peer, votes)| *votes |= peer.id == learner.id),
+            Change::Remove(old) => self.members.retain(|(peer, _)| peer.id != old.id),
+        }
+        if self.service == Service::Journal && before != self.voters() {
+            self.unfinished = 3;
+        }
+    }
+
+    pub(super) fn has_data(&self) -> bool {
+        self.disks().any(|disk| disk.cluster.is_some())
+    }
+
+    /// Whether a majority of the voters still have their disks, and one of them knows of the cluster.
+    pub(super) fn can_recover(&self) -> bool {
+        let voters = self.voters();
+        let intact = || {
+            self.disks()
+                .filter(|disk| !disk.is_corrupt && voters.contains(&disk.id))
+        };
+        2 * intact().count() > voters.len() && intact().any(|disk| disk.cluster.is_some())
+    }
+
+    pub(super) fn working(&self, id: u64) -> Option<&Server> {
+        let is_it = |disk: &Disk| disk.id == id && disk.cluster.is_some();
+        self.servers
+            .iter()
+            .find(|server| self.answers(server) && server.disk.as_ref().is_some_and(is_it))
+    }
+
+    fn voters(&self) -> Vec<u64> {
+        self.members
+            .iter()
+            .filter(|(_, votes)| *votes)
+            .map(|(peer, _)| peer.id)
+            .collect()
+    }
+
+    fn voters_after(&self, change: &Change) -> Vec<u64> {
+        let mut voters = self.voters();
+        match change {
+            Change::Add { .. } => {}
+            Change::Promote(peer) => voters.push(peer.id),
+            Change::Remove(peer) => voters.retain(|id| *id != peer.id),
+        }
+        voters
+    }
+
+    fn has_quorum(&self, voters: &[u64]) -> bool {
+        2 * voters.iter().filter_map(|id| self.working(*id)).count() > voters.len()
+    }
+
+    fn answers(&self, server: &Server) -> bool {
+        server.running.is_some() && !server.hangs && !self.cut_off.contains(&server.host)
+    }
+
+    fn find(&self, host: &str, workload: &Workload) -> Option<usize> {
+        self.servers
+            .iter()
+            .position(|server| server.host == host && server.workload.name == workload.name)
+    }
+
+    fn address(&self, workload: &Workload) -> String {
+        flags::addresses(self.service, workload).unwrap().0.clone()
+    }
+
+    fn disks(&self) -> impl Iterator<Item = &Disk> {
+        self.servers.iter().flat_map(|server| &server.disk)
+    }
+
+    fn disk(&mut self, id: u64) -> Option<&mut Disk> {
+        self.servers
+            .iter_mut()
+            .flat_map(|server| &mut server.disk)
+            .find(|disk| disk.id == id)
+    }
+}
+
+/// What can happen to a host and its members.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Kill,
+    Hang,
+    Lag,
+    Wipe,
+    Corrupt,
+    /// The host loses its workloads too.
+    Reinstall,
+    SilenceAgent,
+    CutOff,
+    /// Ends `Lag`, `SilenceAgent` and `CutOff`.
+    Heal,
+}
+
+impl Fault {
+    pub(super) fn strike(self, simulation: &mut Simulation, host: usize) {
+        let host = format!("h{host}");
+        for server in simulation.servers.iter_mut().filter(|server| server.host == host) {
+            match (self, &mut server.disk) {
+                (Fault::Kill, _) => server.running = None,
+                (Fault::Hang, _) => server.hangs = true,
+                (Fault::Lag, _) => server.lags = true,
+                (Fault::Heal, _) => server.lags = false,
+                (Fault::Wipe, disk) => (server.running, *disk) = (None, None),
+                (Fault::Corrupt, Some(disk)) if disk.cluster.is_some() => {
+                    (server.running, disk.is_corrupt) = (None, true)
+                }
+                _ => {}
+            }
+        }
+        match self {
+            Fault::Reinstall => simulation.servers.retain(|server| server.host != host),
+            Fault::SilenceAgent => drop(simulation.silent.insert(host)),
+            Fault::CutOff => drop(simulation.cut_off.insert(host)),
+            Fault::Heal => {
+                simulation.silent.remove(&host);
+                simulation.cut_off.remove(&host);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! The shell around the planner: it reads the file, observes, and carries out steps.
+
+use crate::Service;
+use crate::etcd::Etcd;
+use crate::file::{MembersFile, salvage_addresses};
+use crate::journal::Journal;
+use crate::outage::Outages;
+use crate::plan::Planner;
+use crate::step::{Change, Plan, Request, Step, Verb};
+use crate::world::{Report, Roster, Targets, World};
+use redoubt_env::Env;
+use redoubt_env::files::read_small;
+use redoubt_executor::{Executor, Failure, Weight};
+use redoubt_types::BootTime;
+use redoubt_workload::{Action, Cell, Fleet, Kind, Sight, Sights, Token, Workload};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const FILE_BYTES_MAX: usize = 64 << 10;
+/// The pause between the two reads of a changed file.
+const REREAD_AFTER: Duration = Duration::from_millis(250);
+/// How long a step may be taken without planning it again.
+const PLAN_LIFE: Duration = Duration::from_millis(500);
+/// How long one step keeps asking the service for a change, and how often.
+const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
+const CHANGE_PAUSE: Duration = Duration::from_millis(250);
+/// The most that one observation adds to an outage. An operator that was suspended knows nothing about that time.
+const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(10);
+
+/// One service and its members file.
+pub struct Quorum {
+    env: Env,
+    fleet: Fleet,
+    service: Service,
+    adapter: Adapter,
+    path: PathBuf,
+    /// The file as it was last read.
+    bytes: Option<Vec<u8>>,
+    /// The last file that parsed. While a later one does not, it only says where to ask.
+    file: Option<MembersFile>,
+    /// The last roster that a quorum confirmed.
+    roster: Option<Roster>,
+    targets: Targets,
+    outages: Outages,
+    nonce: u64,
+    /// The step of the last plan, until it is taken.
+    planned: Option<Step>,
+    planned_at: BootTime,
+    acted_at: BootTime,
+}
+
+enum Adapter {
+    Journal(Journal),
+    Etcd(Etcd),
+}
+
+impl Quorum {
+    /// Does no I/O. `env` must reach journal nodes with TLS already, if they need it. The file names the certificates for etcd.
+    pub fn new(
+        env: &Env,
+        executor: &Executor,
+        fleet: &Fleet,
+        _tls: &redoubt_security::ClusterTls,
+        service: Service,
+        file: &Path,
+    ) -> Self {
+        Quorum {
+            env: env.clone(),
+            fleet: fleet.clone(),
+            service,
+            adapter: match service {
+                Service::Journal => Adapter::Journal(Journal::new(env, executor)),
+                Service::Etcd => Adapter::Etcd(Etcd::new(env, executor)),
+            },
+            path: file.to_owned(),
+            bytes: None,
+            file: None,
+            roster: None,
+            targets: Targets::new(),
+            outages: Outages::default(),
+            nonce: env.random_nonzero(),
+            planned: None,
+            planned_at: env.now(),
+            acted_at: env.now(),
+        }
+    }
+
+    /// Reads the file, observes and decides. It changes nothing, and takes a few seconds if members hang. Call it regularly, with or
+    /// without the lease: it also measures how long members have been down.
+    pub async fn plan(&mut self) -> Plan {
+        self.planned = None;
+        let plan = self.decide().await.unwrap_or_else(|plan| plan);
+        self.planned_at = self.env.now();
+        match &plan {
+            Plan::Take { step, .. } => self.planned = Some(step.clone()),
+            Plan::Refuse(why) => return Plan::Refuse(format!("{}: {why}", self.path.display())),
+            _ => {}
+        }
+        plan
+    }
+
+    /// Takes a step, and returns the outcome. A step that is not fresh from [`Quorum::plan`] is taken only if a new plan agrees, so it
+    /// is safe to pass one that an earlier operator stored. The future may be dropped at any point.
+    ///
+    /// # Errors
+    /// The host or the service refused, or did not confirm the step. The next plan continues from whatever happened.
+    pub async fn perform(&mut self, step: &Step, token: Token) -> Result<String, Failure> {
+        if self.planned.as_ref() != Some(step) || self.env.now().since(self.planned_at) > PLAN_LIFE {
+            self.plan().await;
+        }
+        if self.planned.take().as_ref() != Some(step) {
+            return Ok("skipped: it is no longer the next step".to_owned());
+        }
+        self.outages.attempt(self.service, step);
+        self.nonce = self.env.random_nonzero();
+        match (&*step.request, &self.adapter) {
+            (Request::Host { host, workload, verb }, _) => {
+                self.ask_host(host, token, action(host, workload, verb)).await
+            }
+            (Request::Change(change), _) => self.change(step, change).await,
+            (Request::Bootstrap { addresses, cluster }, Adapter::Journal(journal)) => {
+                journal.bootstrap(addresses, cluster.as_deref()).await
+            }
+            (Request::Bootstrap { .. }, Adapter::Etcd(_)) => unreachable!("planned for etcd: {step}"),
+        }
+    }
+
+    /// The sorted client addresses of the voters that `plan` last saw confirmed. Before that, those of the members that run or are listed.
+    pub fn endpoints(&self) -> Vec<String> {
+        let clients: BTreeSet<_> = match &self.roster {
+            Some(roster) => roster.voters().filter_map(|voter| voter.client.clone()).collect(),
+            None => self.targets.iter().map(|(_, client)| client.clone()).collect(),
+        };
+        clients.into_iter().collect()
+    }
+
+    /// The error is the plan for a file or a service that can't be read.
+    async fn decide(&mut self) -> Result<Plan, Plan> {
+        let file = self.read_file().await;
+        // A bad file must not keep the operator from finding the journal.
+        let world = self.observe().await;
+        let file = file?;
+        let world = world.map_err(|failure| match failure {
+            Failure::Refused(why) => Plan::Refuse(why),
+            Failure::Transient(why) => Plan::Wait(why),
+        })?;
+        let elapsed = self.env.now().since(self.planned_at).min(OBSERVATION_GAP_MAX);
+        self.outages.observe(&file, &world, elapsed);
+        let planner = Planner {
+            file: &file,
+            world: &world,
+            outages: &self.outages,
+            nonce: self.nonce,
+        };
+        Ok(planner.plan())
+    }
+
+    async fn read_file(&mut self) -> Result<MembersFile, Plan> {
+        let read = || {
+            read_small(&**self.env.files(), &self.path, FILE_BYTES_MAX)
+                .map_err(|error| Plan::Refuse(format!("can't read it: {error}")))
+        };
+        let bytes = read()?;
+        if self.bytes.as_ref() != Some(&bytes) {
+            self.env.sleep(REREAD_AFTER).await;
+            if read()? != bytes {
+                return Err(Plan::Wait(format!("{} is being written", self.path.display())));
+            }
+        }
+        let file = MembersFile::parse(self.service, self.bytes.insert(bytes)).map_err(Plan::Refuse)?;
+        Ok(self.file.insert(file).clone())
+    }
+
+    async fn observe(&mut self) -> Result<World, Failure> {
+        let sights = self.fleet.look(self.acted_at).await;
+        let mut world = World::new(self.service, &sights);
+        let listed = self.file.iter().flat_map(|file| &file.members);
+        let listed = listed.map(|listed| (listed.address.clone(), listed.client.clone()));
+        let hosted = world
+            .processes
+            .iter()
+            .map(|process| (process.address.clone(), process.client.clone()));
+        self.targets = listed.chain(hosted).collect();
+        if self.targets.is_empty() && self.service == Service::Journal {
+            self.targets = self.traces_of_nodes(&sights);
+        }
+        self.target_members();
+        world.report = self.ask_service().await?;
+        // A member that was not asked would look dead.
+        while self.target_members() {
+            world.report = self.ask_service().await?;
+        }
+        Ok(world)
+    }
+
+    /// The last resort for nodes that somebody else runs: the legible lines of a bad file, and the endpoints of the instances.
+    fn traces_of_nodes(&self, sights: &Sights) -> Targets {
+        let mut addresses = salvage_addresses(self.bytes.as_deref().unwrap_or_default());
+        for sight in sights.values() {
+            let Sight::Seen(deployed) = sight else { continue };
+            for deployed in deployed.iter() {
+                if let Kind::Cell(Cell { server, .. }) | Kind::Plain(server) = &deployed.workload.kind {
+                    addresses.extend_from_slice(&server.endpoints);
+                }
+            }
+        }
+        addresses
+            .into_iter()
+            .map(|address| (address.clone(), address))
+            .collect()
+    }
+
+    /// Adds the known members to the targets, and returns whether any was new.
+    fn target_members(&mut self) -> bool {
+        let before = self.targets.len();
+        let members = self.roster.iter().flat_map(|roster| &roster.members);
+        self.targets
+            .extend(members.filter_map(|member| Some((member.peer.address.clone(), member.client.clone()?))));
+        self.targets.len() > before
+    }
+
+    async fn ask_service(&mut self) -> Result<Report, Failure> {
+        let tls = self.file.as_ref().and_then(|file| file.tls.as_ref());
+        let report = match &mut self.adapter {
+            Adapter::Journal(journal) => journal.observe(&self.targets).await?,
+            Adapter::Etcd(etcd) => etcd.observe(&self.targets, tls).await?,
+        };
+        // A file that names a member of another cluster must not lead the endpoints there.
+        let mut clusters = report
+            .answers
+            .values()
+            .filter_map(|answer| answer.cluster.as_ref());
+        if let Some(roster) = report
+            .roster
+            .as_ref()
+            .filter(|roster| clusters.all(|cluster| *cluster == roster.cluster))
+        {
+            self.roster = Some(roster.clone());
+        }
+        Ok(report)
+    }
+
+    async fn ask_host(&mut self, host: &str, token: Token, action: Action) -> Result<String, Failure> {
+        let site = self
+            .fleet
+            .site(host)
+            .ok_or_else(|| Failure::Refused(format!("{host} is not in the declaration")))?;
+        let done = site.perform(token, Weight::High, &action).await;
+        self.acted_at = self.env.now();
+        done.map(|()| format!("{host} has accepted it"))
+    }
+
+    /// Asks for a change until the roster shows it. Each further request needs a new plan that agrees.
+    async fn change(&mut self, step: &Step, change: &Change) -> Result<String, Failure> {
+        let until = self.env.now().plus(CHANGE_DEADLINE);
+        let mut remark = self.request(change).await;
+        loop {
+            self.env.sleep(CHANGE_PAUSE).await;
+            let plan = self.plan().await;
+            if let Some(roster) = self.roster.as_ref().filter(|roster| roster.shows(change)) {
+                let mut voters: Vec<_> = roster.voters().map(|voter| voter.peer.to_string()).collect();
+                voters.sort();
+                return Ok(format!("the voters are {}", voters.join(", ")));
+            }
+            let may_go_on = self.env.now() < until && !matches!(remark, Err(Failure::Refused(_)));
+            match plan {
+                Plan::Take { step: next, .. } if may_go_on && next == *step => {
+                    remark = self.request(change).await
+                }
+                Plan::Wait(_) if may_go_on => {}
+                _ => {
+                    return Err(Failure::Transient(format!(
+                        "it has not taken effect: {}",
+                        remark?
+                    )));
+                }
+            }
+        }
+    }
+
+    async fn request(&self, change: &Change) -> Result<String, Failure> {
+        match (&self.adapter, &self.roster) {
+            (Adapter::Journal(journal), Some(roster)) => journal.request(roster, change).await,
+            (Adapter::Etcd(etcd), Some(roster)) => etcd.request(roster, change).await,
+            (_, None) => unreachable!("planned without a roster: {change:?}"),
+        }
+    }
+}
+
+fn action(host: &str, described: &Workload, verb: &Verb) -> Action {
+    let workload = described.name.clone();
+    match verb {
+        Verb::Found | Verb::Start | Verb::Seal | Verb::Configure => Action::Apply(described.clone()),
+        Verb::Revive => Action::Revive { workload },
+        Verb::Restart { incarnation } => Action::Restart {
+            workload,
+            container: host.to_owned(),
+            incarnation: incarnation.clone(),
+        },
+        Verb::Discard => Action::Remove { workload },
+    }
+}

@@ -1,0 +1,116 @@
+//! What the planner returns.
+
+use crate::world::Peer;
+use redoubt_workload::Workload;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// What to do now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// The members match the file, and all are well.
+    Settled,
+    /// Take a step, then plan again.
+    Take {
+        /// The step.
+        step: Step,
+        /// Its reason.
+        why: String,
+    },
+    /// Nothing can safely be done now, and why.
+    Wait(String),
+    /// The file is unreadable or would destroy the quorum, and why.
+    Refuse(String),
+}
+
+/// One request to a host or to the service. It displays as what is done: "add journal-4 as a learner".
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Step {
+    pub(crate) request: Box<Request>,
+    pub(crate) needs_lease: bool,
+}
+
+impl Step {
+    /// False only for steps that create the journal or bring it back. Any operator may take those, with `Token::NONE`.
+    pub fn needs_lease(&self) -> bool {
+        self.needs_lease
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Request {
+    Host {
+        host: String,
+        workload: Workload,
+        verb: Verb,
+    },
+    /// Makes a journal of these nodes. With `cluster`, it only finishes the bootstrap of that cluster.
+    Bootstrap {
+        addresses: Vec<String>,
+        cluster: Option<String>,
+    },
+    Change(Change),
+}
+
+/// What a host does with a member's workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Verb {
+    /// Starts the first member of a new etcd.
+    Found,
+    Start,
+    /// See [`crate::flags`].
+    Seal,
+    Configure,
+    Revive,
+    Restart {
+        incarnation: String,
+    },
+    /// Stops the process and moves its data aside.
+    Discard,
+}
+
+/// A change of the service's membership. It names members by id, so a late request can't hit a successor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Change {
+    /// A journal node has an id before it is added. etcd assigns one.
+    Add {
+        name: String,
+        address: String,
+        id: Option<u64>,
+    },
+    Promote(Peer),
+    Remove(Peer),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.request {
+            Request::Host { host, workload, verb } => {
+                let verb = match verb {
+                    Verb::Found => "bootstrap etcd with",
+                    Verb::Start => "start",
+                    Verb::Seal => "seal",
+                    Verb::Configure => "change the settings of",
+                    Verb::Revive => "revive",
+                    Verb::Restart { .. } => "restart",
+                    Verb::Discard => "discard",
+                };
+                write!(f, "{verb} {} on {host}", workload.name)
+            }
+            Request::Bootstrap {
+                addresses,
+                cluster: None,
+            } => write!(f, "bootstrap the journal on {}", addresses.join(", ")),
+            Request::Bootstrap { addresses, .. } => {
+                write!(f, "finish the bootstrap on {}", addresses.join(", "))
+            }
+            Request::Change(Change::Add { name, .. }) => write!(f, "add {name} as a learner"),
+            Request::Change(Change::Promote(peer)) => write!(f, "promote {peer} to a voter"),
+            Request::Change(Change::Remove(peer)) => write!(f, "remove {peer} from the members"),
+        }
+    }
+}

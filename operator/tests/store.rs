@@ -1,1 +1,378 @@
-//! SKELETON
+//! The operator's lease and state, on real journal nodes.
+
+use futures_util::{FutureExt, future::join_all};
+use redoubt_client::{AppendStart, Client, Description};
+use redoubt_env::Env;
+use redoubt_store::{Change, Entries, JOURNAL, Lease, Reader, StoreError};
+use redoubt_tests::{NodeSet, Server, eventually, redoubt, take_over_and_write};
+use redoubt_types::{Base, BaseChecksum, BaseName, HolderId};
+use rustix::process::Signal;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+const SOON: Duration = Duration::from_secs(60);
+const SHORT: Duration = Duration::from_millis(500);
+/// A lease that never runs out during a test.
+const LONG: Duration = Duration::from_secs(600);
+/// Small editlogs, and no history.
+const FLAGS: &str = "--editlog-bytes 2MiB --reserve-bytes 4MiB --retain-seconds 0";
+
+async fn try_acquire(nodes: &Client, duration: Duration) -> Result<Lease, StoreError> {
+    let acquired = timeout(SOON, Lease::acquire(&Env::real(), nodes, "op-1", duration)).await;
+    acquired.expect("the lease becomes free")
+}
+
+async fn acquire(nodes: &Client, duration: Duration) -> Lease {
+    eventually("a lease", SOON, || try_acquire(nodes, duration)).await
+}
+
+async fn start() -> (NodeSet, Client, Reader) {
+    let nodes = NodeSet::start(FLAGS).await;
+    let client = nodes.client("default");
+    let reader = Reader::new(&Env::real(), &client);
+    (nodes, client, reader)
+}
+
+fn set(key: &str, value: &str) -> Change {
+    (key.to_owned(), Some(value.to_owned()))
+}
+
+fn entries(pairs: &[(&str, &str)]) -> Entries {
+    pairs
+        .iter()
+        .map(|&(key, value)| (key.into(), value.into()))
+        .collect()
+}
+
+async fn describe(nodes: &NodeSet) -> Description {
+    nodes.client(JOURNAL).describe(SOON).await.unwrap()
+}
+
+async fn first_base(nodes: &NodeSet) -> Base {
+    eventually("a base", SOON, || async {
+        describe(nodes).await.base.ok_or("none")
+    })
+    .await
+}
+
+async fn leader(nodes: &NodeSet) -> usize {
+    eventually("a leader", SOON, || nodes.leaders()).await[JOURNAL].0
+}
+
+async fn delete(nodes: &NodeSet) {
+    let number = eventually("a listed journal", SOON, || nodes.listed(0, JOURNAL))
+        .await
+        .number;
+    let client = nodes.client(JOURNAL);
+    client
+        .delete_journal(client.journal(), number, SOON)
+        .await
+        .unwrap();
+    eventually("the deletion", SOON, || async {
+        let listed = join_all((0..3).map(|node| nodes.listed(node, JOURNAL))).await;
+        listed
+            .iter()
+            .all(Result::is_err)
+            .then_some(())
+            .ok_or("it is listed")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn one_operator_acts_and_the_next_finds_all_its_commits() {
+    let (_nodes, client, mut reader) = start().await;
+    assert!(reader.read(SOON).await.unwrap().is_empty());
+    let first = acquire(&client, LONG).await;
+    let second = tokio::spawn(async move { acquire(&client, LONG).await });
+
+    let commits = (0..100).map(|n| first.commit(vec![set(&format!("task/{n}"), "new")]));
+    assert!(join_all(commits).await.iter().all(Result::is_ok));
+    // This commit has several fragments, and its caller gives up.
+    let large = "x".repeat(200_000);
+    assert!(
+        first
+            .commit(vec![set("a/1", &large), set("a/2", "early")])
+            .now_or_never()
+            .is_none()
+    );
+    first
+        .commit(vec![set("a/2", "late"), ("task/0".into(), None)])
+        .await
+        .unwrap();
+    assert!(first.entries("a/") == entries(&[("a/1", &large), ("a/2", "late")]));
+    assert_eq!(first.entries("task/").len(), 99);
+    assert!(*reader.read(SOON).await.unwrap() == first.entries(""));
+    assert!(first.is_valid() && !second.is_finished());
+
+    let released = Instant::now();
+    first.release().await;
+    assert!(!first.is_valid());
+    assert_eq!(first.commit(vec![set("b", "")]).await, Err(first.lost().await));
+    let second = second.await.unwrap();
+    println!("takeover after a release: {:?}", released.elapsed());
+    assert!(second.epoch() > first.epoch());
+    assert!(second.entries("") == first.entries(""));
+}
+
+#[test]
+fn a_paused_holder_is_fenced_only_if_another_took_over() {
+    // The holder's tasks run only while its own runtime does.
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+    };
+    let (world, holder) = (runtime(), runtime());
+    let _entered = world.enter();
+    let (nodes, client, mut reader) = world.block_on(start());
+    let paused = holder.block_on(acquire(&nodes.client("default"), SHORT));
+    std::thread::sleep(SHORT);
+    assert!(!paused.is_valid());
+    holder.block_on(async {
+        eventually("a renewal", SOON, || async {
+            paused.is_valid().then_some(()).ok_or("none")
+        })
+        .await;
+        paused.commit(vec![set("master", "a1")]).await.unwrap();
+    });
+
+    let began = Instant::now();
+    let next = world.block_on(acquire(&client, SHORT));
+    println!("takeover of a lease of {SHORT:?}: {:?}", began.elapsed());
+    assert!(!paused.is_valid());
+    let late = holder.block_on(paused.commit(vec![set("master", "b1")]));
+    assert!(matches!(late, Err(StoreError::Lost(_))), "{late:?}");
+    assert_eq!(
+        *world.block_on(reader.read(SOON)).unwrap(),
+        entries(&[("master", "a1")])
+    );
+
+    let epoch = next.epoch();
+    drop(next);
+    assert!(world.block_on(acquire(&client, SHORT)).epoch() > epoch);
+}
+
+#[tokio::test]
+async fn the_lease_survives_elections_and_ends_without_a_quorum() {
+    let (mut nodes, client, mut reader) = start().await;
+    let lease = acquire(&client, Duration::from_secs(5)).await;
+    eventually("three copies", SOON, || nodes.all_copies_vote()).await;
+
+    let hung = leader(&nodes).await;
+    nodes.program(hung).signal(Signal::STOP);
+    lease.commit(vec![set("a", "hung")]).await.unwrap();
+    assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("a", "hung")]));
+    nodes.program(hung).signal(Signal::CONT);
+
+    let killed = leader(&nodes).await;
+    nodes.kill(killed).await;
+    lease.commit(vec![set("a", "killed")]).await.unwrap();
+    assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("a", "killed")]));
+
+    nodes.kill((killed + 1) % 3).await;
+    assert!(matches!(
+        reader.read(SHORT).await,
+        Err(StoreError::Unavailable(_))
+    ));
+    let stuck = timeout(SOON, lease.commit(vec![set("a", "alone")]))
+        .await
+        .unwrap();
+    assert_eq!(stuck, Err(lease.lost().await));
+    assert!(!lease.is_valid());
+    assert_eq!(lease.entries(""), entries(&[("a", "killed")]));
+}
+
+#[tokio::test]
+async fn the_journal_is_trimmed_and_readers_load_the_base() {
+    let (nodes, _, mut reader) = start().await;
+    // The base must also reach members that the holder was not told about.
+    let lease = acquire(&nodes.client_at(0, "default"), LONG).await;
+    lease
+        .commit(vec![set("gone", "soon"), set("kept", "yes")])
+        .await
+        .unwrap();
+    first_base(&nodes).await;
+    assert_eq!(reader.read(SOON).await.unwrap().len(), 2);
+    let read_to = describe(&nodes).await.position.tail;
+
+    for round in 0..6 {
+        let value = round.to_string().repeat(1_000_000);
+        lease
+            .commit(vec![set("large", &value), ("gone".into(), None)])
+            .await
+            .unwrap();
+    }
+    for node in 0..3 {
+        eventually("a trim", SOON, || async {
+            let copy = nodes
+                .client(JOURNAL)
+                .describe_node(nodes.address(node), false)
+                .await;
+            copy.ok().filter(|copy| copy.beginning > read_to).ok_or("none")
+        })
+        .await;
+    }
+    lease.commit(vec![set("after", "the base")]).await.unwrap();
+    // A read that is cancelled at any point leaves the reader usable.
+    for ms in 0..20 {
+        let _either_way = timeout(Duration::from_millis(ms), reader.read(SOON)).await;
+    }
+    assert!(*reader.read(SOON).await.unwrap() == lease.entries(""));
+    lease.release().await;
+    assert!(acquire(&nodes.client("default"), LONG).await.entries("") == lease.entries(""));
+}
+
+#[tokio::test]
+async fn renewals_alone_do_not_make_the_journal_grow() {
+    let nodes = NodeSet::start(&format!("{FLAGS} --named-editlog-bytes 64KiB --merge-bytes 0")).await;
+    let _lease = acquire(&nodes.client("default"), LONG).await;
+    first_base(&nodes).await;
+    // The test renews in the holder's name, so that hours pass in seconds.
+    let (journal, writer) = (nodes.client(JOURNAL), describe(&nodes).await.writer);
+    let (mut size, mut trims, began) = (0, 0, Instant::now());
+    while trims < 2 {
+        assert!(
+            began.elapsed() < 2 * SOON,
+            "the journal has grown to {size} bytes"
+        );
+        let renewals = (0..100).map(|_| journal.renew(writer.epoch.unwrap(), writer.holder.unwrap(), SOON));
+        assert!(join_all(renewals).await.iter().all(Result::is_ok));
+        let now = nodes.listed(0, JOURNAL).await.unwrap().copy.unwrap().disk_bytes;
+        trims += u32::from(now < size);
+        size = now;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn the_usual_commands_and_a_stock_server_read_the_store() {
+    let (nodes, client, mut reader) = start().await;
+    let lease = acquire(&client, LONG).await;
+    // Redis has a different encoding for each of these.
+    let varied: String = ('!'..='~').collect();
+    let repeated = format!("{varied}{}{varied}abcd", "é".repeat(20_000));
+    let values = ["", "-7", "300", "70000", &varied, &repeated];
+    let changes = values
+        .iter()
+        .enumerate()
+        .map(|(n, value)| set(&n.to_string(), value));
+    lease.commit(changes.collect()).await.unwrap();
+    let previous = first_base(&nodes).await;
+    lease.commit(vec![set("master/orders", "a1")]).await.unwrap();
+
+    let (endpoints, file) = (nodes.endpoints(), nodes.dir().join("store.rdb"));
+    for (command, expected) in [("tail", "master/orders"), ("events", "op-1"), ("status", "op-1")] {
+        let (code, out, err) = redoubt(&[command, "--journal", JOURNAL, "--endpoints", &endpoints]).await;
+        assert!(code == 0 && out.contains(expected), "{command}: {out}{err}");
+    }
+    nodes.run(&["verify", "--journal", JOURNAL]).await;
+    nodes
+        .run(&["export", "--journal", JOURNAL, file.to_str().unwrap()])
+        .await;
+    let server = Server::start(&[
+        "--dir",
+        nodes.dir().to_str().unwrap(),
+        "--dbfilename",
+        "store.rdb",
+    ])
+    .await;
+    let mut server = server.connect().await;
+    for (key, value) in lease.entries("") {
+        let found: String = redis::cmd("GET")
+            .arg(&key)
+            .query_async(&mut server)
+            .await
+            .unwrap();
+        assert!(found == value, "{key}");
+    }
+
+    // The server's file becomes the base, as after a replay's compaction.
+    let (bytes, position) = (std::fs::read(&file).unwrap(), describe(&nodes).await.position);
+    let base = Base {
+        name: BaseName {
+            at: position.tail,
+            checksum: BaseChecksum::default().extend(&bytes).get(),
+        },
+        chain: position.tail_chain,
+        groups: position.groups,
+        bytes: bytes.len() as u64,
+        ..previous.clone()
+    };
+    let journal = nodes.client(JOURNAL);
+    journal.give_base(&base, &file, None, drop).await.unwrap();
+    journal
+        .commit_base(&base, Some(previous.name), SOON)
+        .await
+        .unwrap();
+    assert!(*reader.read(SOON).await.unwrap() == lease.entries(""));
+}
+
+#[tokio::test]
+async fn a_journal_of_redis_data_is_left_alone() {
+    let (nodes, client, mut reader) = start().await;
+    for has_session in [true, false] {
+        nodes.create(&[JOURNAL]).await;
+        let journal = nodes.client(JOURNAL);
+        if has_session {
+            take_over_and_write(&journal, b"key", b"value").await;
+        } else {
+            // A server that is being adopted has no session yet.
+            let grant = journal
+                .acquire(HolderId::new(1).unwrap(), "cell", SHORT, SOON)
+                .await
+                .unwrap();
+            let mut appender = journal.appender(AppendStart {
+                epoch: grant.epoch,
+                replid: grant.lineage.last().replid,
+                start: grant.position.tail,
+                chain: grant.position.tail_chain,
+            });
+            let transaction = redis::pipe().atomic().set("key", "value").get_packed_pipeline();
+            appender.push(transaction.into(), Env::real().wall());
+            appender.next().await.unwrap();
+        }
+        let before = describe(&nodes).await;
+        assert!(matches!(reader.read(SOON).await, Err(StoreError::Foreign(_))));
+        assert!(matches!(
+            try_acquire(&client, SHORT).await,
+            Err(StoreError::Foreign(_))
+        ));
+        let after = describe(&nodes).await;
+        assert_eq!(
+            (after.writer.epoch, after.position),
+            (before.writer.epoch, before.position)
+        );
+        delete(&nodes).await;
+    }
+}
+
+#[tokio::test]
+async fn a_recreated_journal_starts_empty_under_a_higher_epoch() {
+    let (mut nodes, client, mut reader) = start().await;
+    let old = acquire(&client, SHORT).await;
+    old.commit(vec![set("old", "1")]).await.unwrap();
+    assert_eq!(reader.read(SOON).await.unwrap().len(), 1);
+    delete(&nodes).await;
+    let new = acquire(&client, LONG).await;
+    timeout(SOON, old.lost()).await.unwrap();
+    assert!(new.epoch() > old.epoch());
+    new.commit(vec![set("new", "1")]).await.unwrap();
+    // While a node is silent, a client of the old journal never gets a final refusal.
+    eventually("three copies", SOON, || nodes.all_copies_vote()).await;
+    nodes.kill(2).await;
+    assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("new", "1")]));
+}
+
+#[tokio::test]
+async fn the_error_says_that_creating_the_store_needs_all_nodes() {
+    let (mut nodes, client, mut reader) = start().await;
+    nodes.kill(2).await;
+    client.describe(SOON).await.unwrap();
+    assert!(reader.read(SOON).await.unwrap().is_empty());
+    let error = try_acquire(&client, LONG).await.err().unwrap().to_string();
+    assert!(error.contains("only while all nodes run"), "{error}");
+    nodes.start_node(2);
+    assert!(acquire(&client, LONG).await.is_valid());
+}

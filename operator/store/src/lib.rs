@@ -1,62 +1,67 @@
-#![allow(unused, missing_docs)] // SKELETON
-use redoubt_client::Client;
-use redoubt_env::Env;
+//! The operator's lease and its key-value state, kept in the named journal `operator`.
+//!
+//! The acting operator is that journal's writer. The writer's lease is its lease, and the epoch fences its appends, so there is no second
+//! consensus. Each commit is one Redis transaction, which `redoubt tail` and `redoubt export` read like any other:
+//!
+//! ```text
+//! MULTI  SET redoubt-store:format 1  SET redoubt-store:epoch 1798180329000  EXEC    an operator takes the lease
+//! MULTI  SET task/7 {…}  EXEC                                                       a commit
+//! MULTI  DEL task/7  SET event/7 {…}  EXEC                                          another
+//! ```
+//!
+//! No Redis server takes part, so the holder writes the journal's bases itself. `image` and `rdb` are pure.
+
+mod lease;
+mod writer;
+
+mod image;
+mod reader;
+
+mod compact;
+mod rdb;
+
+pub use lease::Lease;
+pub use reader::Reader;
+
+use redoubt_types::JournalName;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::fmt::Display;
 
 /// The name of the journal that holds the store.
 pub const JOURNAL: &str = "operator";
+
+/// Keys and their values.
 pub type Entries = BTreeMap<String, String>;
 
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct StoreError(String);
+/// Sets (`Some`) or deletes (`None`) a key.
+pub type Change = (String, Option<String>);
 
-/// Reads the store without the lease. `nodes` is a client of any journal of the nodes.
-pub struct Reader {}
-impl Reader {
-    pub fn new(env: &Env, nodes: &Client) -> Self {
-        todo!()
-    }
-    /// Everything that was committed before the call. Reads only what is new since the last call. Empty if the journal does not exist. Cancel-safe.
-    pub async fn read(&mut self, deadline: Duration) -> Result<&Entries, StoreError> {
-        todo!()
+/// Why the store can't be read or written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    /// The nodes did not answer, or refused. A later call may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The journal belongs to someone else, and the store leaves it alone.
+    #[error(
+        "journal {JOURNAL} holds data that no operator wrote ({0}): move that data to a journal of another name, and delete this one"
+    )]
+    Foreign(String),
+    /// A later version wrote the store, in this format.
+    #[error("journal {JOURNAL} has format {0}, which this version can't read: upgrade this program")]
+    Format(String),
+    /// The lease has ended for good.
+    #[error("the operator's lease has ended: {0}")]
+    Lost(String),
+}
+
+impl StoreError {
+    fn cannot(verb: &str, why: impl Display) -> Self {
+        StoreError::Unavailable(format!("can't {verb} journal {JOURNAL}: {why}"))
     }
 }
 
-/// The lease, and the right to write. Send + Sync. Dropping it stops the renewals.
-pub struct Lease {}
-impl Lease {
-    /// Creates the journal if need be, waits for as long as another holds the lease, takes it, loads the entries. An error (no quorum for some seconds) may be retried.
-    pub async fn acquire(
-        env: &Env,
-        nodes: &Client,
-        name: &str,
-        duration: Duration,
-    ) -> Result<Lease, StoreError> {
-        todo!()
-    }
-    pub fn epoch(&self) -> u64 {
-        todo!()
-    }
-    /// Whether the lease is certainly still valid, by this machine's clock.
-    pub fn is_valid(&self) -> bool {
-        todo!()
-    }
-    /// The committed entries whose keys begin with `prefix`.
-    pub fn entries(&self, prefix: &str) -> Entries {
-        todo!()
-    }
-    /// Sets (Some) and deletes (None) keys atomically, durably. Concurrent calls are fine. An error means that the lease is lost.
-    pub async fn commit(&self, changes: Vec<(String, Option<String>)>) -> Result<(), StoreError> {
-        todo!()
-    }
-    /// Resolves, for good, once the lease has run out unrenewed or another holds it.
-    pub async fn lost(&self) -> StoreError {
-        todo!()
-    }
-    /// Gives the lease back, within a second or two.
-    pub async fn release(&self) {
-        todo!()
-    }
+#[expect(clippy::expect_used, reason = "the name is a constant")]
+fn journal_name() -> JournalName {
+    JournalName::parse(JOURNAL).expect("a valid name")
 }

@@ -1,0 +1,140 @@
+//! Keeps the journal bounded: the holder writes bases, and the nodes trim what a base covers.
+//!
+//! Size alone is not enough as a trigger. Renewals fill the log without moving the offset, and a node keeps the whole log from the first
+//! commit after the base. So even one small commit must be covered in time. With a base at the tail, nodes trim renewals by themselves.
+
+use crate::writer::Writer;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use redoubt_client::{Chunks, Client, ClientConfig};
+use redoubt_types::Base;
+use redoubt_types::limits::BASE_CHUNK_BYTES;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// A base is due after this many bytes of commits.
+const UNCOVERED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// A base of this age is replaced if anything was committed after it.
+const AGE_MAX: Duration = Duration::from_secs(3600);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+const STEP_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Never returns.
+pub(crate) async fn run(writer: &Writer) {
+    let mut base = None;
+    loop {
+        writer.env.sleep(CHECK_EVERY).await;
+        if !needs_base(writer, base.as_ref()) {
+            continue;
+        }
+        match compact(writer).await {
+            Ok(current) => base = current,
+            Err(error) => {
+                tracing::warn!("can't compact the operator's journal, and will try again: {error}");
+                writer.env.sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+}
+
+fn needs_base(writer: &Writer, base: Option<&Base>) -> bool {
+    let uncovered = writer
+        .image()
+        .offset
+        .since(base.map(Base::at).unwrap_or_default());
+    // A base from the future counts as old too, or one wrong clock could stop compaction for years.
+    let age = base.map(|base| Duration::from_millis(writer.env.wall().ms().abs_diff(base.captured.ms())));
+    is_due(uncovered.unwrap_or(0), age)
+}
+
+fn is_due(uncovered_bytes: u64, base_age: Option<Duration>) -> bool {
+    uncovered_bytes >= UNCOVERED_BYTES_MAX
+        || (uncovered_bytes > 0 && base_age.is_none_or(|age| age >= AGE_MAX))
+}
+
+/// Writes a base unless the journal's own is good enough, and returns the one that the journal has then.
+async fn compact(writer: &Writer) -> Result<Option<Base>, Box<dyn Error + Send + Sync>> {
+    let journal = writer.client.describe(STEP_DEADLINE).await?;
+    if !needs_base(writer, journal.base.as_ref()) {
+        return Ok(journal.base);
+    }
+    let (base, file) = writer.image().to_base(writer.replid)?;
+    let members = members(&writer.client).await;
+    let config = ClientConfig {
+        endpoints: members.clone(),
+        journal: writer.client.journal().clone(),
+        cluster: Some(journal.cluster),
+    };
+    let client = Client::new(writer.env.clone(), config);
+    let uploads = members.iter().map(|member| {
+        let upload = client.put_base(member, &base, |from| chunks(&file, from));
+        writer.env.timeout(STEP_DEADLINE, upload)
+    });
+    let failures: String = join_all(uploads)
+        .await
+        .into_iter()
+        .zip(&members)
+        .filter_map(|(outcome, member)| match outcome {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => Some(format!("; {error}")),
+            Err(elapsed) => Some(format!("; {member}: {elapsed}")),
+        })
+        .collect();
+    // The leader checks that a majority holds the base. The other nodes fetch it later.
+    let previous = journal.base.map(|base| base.name);
+    let committed = writer.client.commit_base(&base, previous, STEP_DEADLINE).await;
+    committed.map_err(|error| format!("{error}{failures}"))?;
+    Ok(Some(base))
+}
+
+/// The addresses of the present members, which may have changed since the lease was taken. An endpoint that answered wins over the
+/// member's own address.
+async fn members(client: &Client) -> Vec<String> {
+    let mut addresses = BTreeMap::new();
+    for (endpoint, status) in client.status().await {
+        let Ok(status) = status else { continue };
+        addresses.insert(status.identity.name, endpoint);
+        for member in status.members {
+            addresses.entry(member.name).or_insert(member.address);
+        }
+    }
+    addresses.into_values().collect()
+}
+
+fn chunks(file: &Bytes, from: u64) -> Chunks {
+    let rest = file
+        .get(from as usize..)
+        .unwrap_or_default()
+        .chunks(BASE_CHUNK_BYTES);
+    let (sender, chunks) = mpsc::channel(rest.len().max(1));
+    for chunk in rest {
+        let _never_full = sender.try_send(Ok(file.slice_ref(chunk)));
+    }
+    chunks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_commit_is_covered_in_time_and_an_idle_store_writes_nothing() {
+        for (uncovered, age, due) in [
+            (0, None, false),
+            (1, None, true),
+            (1, Some(AGE_MAX / 2), false),
+            (1, Some(AGE_MAX), true),
+            (0, Some(AGE_MAX * 100), false),
+            (UNCOVERED_BYTES_MAX, Some(Duration::ZERO), true),
+        ] {
+            assert_eq!(
+                is_due(uncovered, age),
+                due,
+                "{uncovered} bytes after a base of {age:?}"
+            );
+        }
+    }
+}

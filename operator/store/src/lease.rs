@@ -1,0 +1,163 @@
+//! How an operator takes the lease, and what it can do with it.
+
+use crate::image::{RESERVED, encode};
+use crate::writer::{Commit, Writer};
+use crate::{Change, Entries, Reader, StoreError, journal_name};
+use redoubt_client::{Client, Grant, WriterError};
+use redoubt_env::{Env, Task};
+use redoubt_types::{HolderId, Quota};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// How long each step of taking the lease waits for a quorum.
+const STEP_DEADLINE: Duration = Duration::from_secs(5);
+/// How often a waiting operator asks for the lease.
+const CLAIM_EVERY: Duration = Duration::from_millis(200);
+/// Commits that wait in the queue at most. Further callers wait for a place.
+const QUEUED_MAX: usize = 64;
+
+/// The lease, and the right to write. Dropping it stops the renewals.
+///
+/// A lease that runs out is not lost at once. If no other operator has taken it, the next renewal makes it valid again, so it survives an
+/// election among the nodes. Check [`Lease::is_valid`] before any action that the epoch does not fence.
+pub struct Lease {
+    writer: Arc<Writer>,
+    commits: mpsc::Sender<Commit>,
+    epoch: u64,
+    _tasks: [Task<()>; 2],
+}
+
+impl Lease {
+    /// Creates the journal if need be, waits for as long as another operator holds the lease, takes it, and loads the entries. `nodes` is
+    /// a client of any journal of the nodes, and `env` must reach them as that client does.
+    ///
+    /// # Errors
+    /// When there is no quorum for some seconds, or the journal holds something else. The call is safe to repeat.
+    pub async fn acquire(
+        env: &Env,
+        nodes: &Client,
+        name: &str,
+        duration: Duration,
+    ) -> Result<Lease, StoreError> {
+        #[expect(clippy::expect_used, reason = "the number is not zero")]
+        let holder = HolderId::new(env.random_nonzero()).expect("a holder id");
+        let mut reader = Reader::new(env, nodes);
+        let (client, grant) = claim(env, nodes, &mut reader, holder, name, duration).await?;
+        let writer = Arc::new(Writer::new(env, client, holder, &grant, duration));
+        let renewing = env.spawn(Arc::clone(&writer).keep_lease());
+        // The previous holder could still commit between the last read and the grant.
+        if let Err(error) = reader.refresh(STEP_DEADLINE).await {
+            writer.release().await;
+            return Err(error);
+        }
+        let image = reader.into_image();
+        let (epoch, first) = image.next_epoch(env.wall());
+        *writer.image() = image;
+        let (commits, queue) = mpsc::channel(QUEUED_MAX);
+        let writing = env.spawn(Arc::clone(&writer).write(queue));
+        let lease = Lease {
+            writer,
+            commits,
+            epoch,
+            _tasks: [renewing, writing],
+        };
+        lease.append(&first).await?;
+        Ok(lease)
+    }
+
+    /// A number above that of every earlier holder. It is at least the Unix time in milliseconds when the lease was taken, so it also
+    /// rises across a journal that was deleted or recovered.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether the lease is certainly still valid, by this machine's clock.
+    pub fn is_valid(&self) -> bool {
+        !self.writer.remaining().is_zero()
+    }
+
+    /// The committed entries whose keys begin with `prefix`.
+    pub fn entries(&self, prefix: &str) -> Entries {
+        let image = self.writer.image();
+        let from = image.entries.range(prefix.to_owned()..);
+        from.take_while(|(key, _)| key.starts_with(prefix))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+
+    /// Makes the changes atomically and durably. Concurrent calls are fine. If the future is dropped, the changes are made before those
+    /// of any later call, or never. The call waits while the nodes have no room.
+    ///
+    /// # Errors
+    /// When the lease is lost. The changes may have been committed all the same.
+    ///
+    /// # Panics
+    /// When a key begins with `redoubt-store:`.
+    pub async fn commit(&self, changes: Vec<Change>) -> Result<(), StoreError> {
+        for (key, _) in &changes {
+            assert!(!key.starts_with(RESERVED), "the key {key} is reserved");
+        }
+        self.append(&changes).await
+    }
+
+    /// Resolves, for good, once another operator has taken the lease, or it has run out and 5 s of further attempts have not renewed it.
+    pub async fn lost(&self) -> StoreError {
+        self.writer.lost().await
+    }
+
+    /// Gives the lease back, within two seconds. If the nodes don't answer, it runs out instead.
+    pub async fn release(&self) {
+        self.writer.release().await;
+    }
+
+    async fn append(&self, changes: &[Change]) -> Result<(), StoreError> {
+        let (done, committed) = oneshot::channel();
+        let commit = Commit {
+            transaction: encode(changes),
+            done,
+        };
+        match self.commits.send(commit).await.is_ok() && committed.await.is_ok() {
+            true => Ok(()),
+            false => Err(self.lost().await),
+        }
+    }
+}
+
+/// Becomes the journal's writer. It reads before every claim: a claim on somebody else's journal would fence their master.
+async fn claim(
+    env: &Env,
+    nodes: &Client,
+    reader: &mut Reader,
+    holder: HolderId,
+    name: &str,
+    duration: Duration,
+) -> Result<(Client, Grant), StoreError> {
+    loop {
+        match reader.refresh(STEP_DEADLINE).await? {
+            None => create(nodes).await?,
+            Some(client) => match client.acquire(holder, name, duration, STEP_DEADLINE).await {
+                Ok(grant) => return Ok((client, grant)),
+                Err(WriterError::LeaseHeld { .. } | WriterError::LeaseRenewed) => {}
+                Err(error) => return Err(StoreError::cannot("take the lease of", error)),
+            },
+        }
+        env.sleep(CLAIM_EVERY).await;
+    }
+}
+
+async fn create(nodes: &Client) -> Result<(), StoreError> {
+    match nodes
+        .create_journal(&journal_name(), Quota::default(), STEP_DEADLINE)
+        .await
+    {
+        Ok(_existed) => Ok(()),
+        Err(WriterError::Unavailable(why)) => Err(StoreError::cannot(
+            "create",
+            format!(
+                "the first named journal can be created only while all nodes run, and later ones need a majority: {why}"
+            ),
+        )),
+        Err(error) => Err(StoreError::cannot("create", error)),
+    }
+}

@@ -1,0 +1,135 @@
+//! Loads the store from the base and the stream after it, and keeps up with it.
+
+use crate::image::{AUTHOR, Image, foreign};
+use crate::{Entries, StoreError, journal_name};
+use redoubt_client::{Client, ClientError, Description, Reason, TailEvent};
+use redoubt_env::Env;
+use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
+use redoubt_types::{Base, ClusterId, Offset};
+use std::fmt::Display;
+use std::time::Duration;
+
+/// A larger base that a Redis server wrote counts as foreign, and is not downloaded.
+const SERVER_BASE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Reads the store without the lease.
+pub struct Reader {
+    env: Env,
+    nodes: Client,
+    /// Kept only after a success. A client stays with the first journal that it sees, which may have been replaced.
+    client: Option<Client>,
+    /// The journal that `image` comes from.
+    cluster: Option<ClusterId>,
+    image: Image,
+}
+
+impl Reader {
+    /// `nodes` is a client of any journal of the nodes. Does no I/O.
+    pub fn new(env: &Env, nodes: &Client) -> Self {
+        Reader {
+            env: env.clone(),
+            nodes: nodes.clone(),
+            client: None,
+            cluster: None,
+            image: Image::default(),
+        }
+    }
+
+    /// Returns everything that was committed before the call, or nothing if the journal does not exist. It fetches only what is new since
+    /// the last call. Cancel-safe.
+    ///
+    /// # Errors
+    /// When no quorum answers within `deadline`, or the journal holds something else.
+    pub async fn read(&mut self, deadline: Duration) -> Result<&Entries, StoreError> {
+        self.refresh(deadline).await?;
+        Ok(&self.image.entries)
+    }
+
+    pub(crate) fn into_image(self) -> Image {
+        self.image
+    }
+
+    /// Catches up, and returns a client of the journal that was read, if there is one.
+    pub(crate) async fn refresh(&mut self, deadline: Duration) -> Result<Option<Client>, StoreError> {
+        let env = self.env.clone();
+        let until = env.now().plus(deadline);
+        let left = || until.since(env.now());
+        loop {
+            let (client, within) = match self.client.take() {
+                Some(client) => (client, left().min(RPC_DEADLINE)),
+                None => (self.nodes.of_journal(&journal_name()), left()),
+            };
+            let outcome = match client.describe(within).await {
+                Ok(journal) => {
+                    let outcome = env.timeout(left(), self.catch_up(&client, &journal)).await;
+                    outcome.unwrap_or_else(|elapsed| Err(unreadable(elapsed)))
+                }
+                Err(ClientError::Refused {
+                    reason: Reason::UnknownJournal,
+                    ..
+                }) => {
+                    self.image = Image::default();
+                    return Ok(None);
+                }
+                Err(error) => Err(unreadable(error)),
+            };
+            match outcome {
+                Ok(()) => return Ok(Some(self.client.insert(client).clone())),
+                // The journal may have been trimmed or replaced meanwhile.
+                Err(StoreError::Unavailable(_)) if left() > 2 * ROUND_PAUSE_MAX => {
+                    env.sleep(ROUND_PAUSE_MAX).await
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn catch_up(&mut self, client: &Client, journal: &Description) -> Result<(), StoreError> {
+        if journal.writer.session.is_some() {
+            return Err(foreign("a Redis server has been its master"));
+        }
+        if self.cluster.replace(journal.cluster) != Some(journal.cluster) {
+            self.image = Image::default();
+        }
+        if let Some(base) = &journal.base
+            && (self.image.offset == Offset::ZERO || self.image.offset < journal.beginning)
+        {
+            self.image = load(client, base).await?;
+        }
+        if self.image.offset >= journal.position.tail {
+            return Ok(());
+        }
+        let mut tail = client.tail_at_leader(self.image.offset);
+        // The holder writes each transaction as one entry, or as several fragments.
+        let mut transaction = Vec::new();
+        while self.image.offset < journal.position.tail {
+            match tail.next().await.map_err(unreadable)? {
+                TailEvent::Entry(entry) => {
+                    transaction.extend_from_slice(&entry.bytes);
+                    if entry.groups > 0 {
+                        self.image.apply(&transaction, entry.captured)?;
+                        transaction.clear();
+                    }
+                }
+                TailEvent::End => return Err(unreadable("the stream ended before the tail")),
+                TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn load(client: &Client, base: &Base) -> Result<Image, StoreError> {
+    if base.server != AUTHOR && base.bytes > SERVER_BASE_BYTES_MAX {
+        return Err(foreign(&format!("its base has {} keys", base.keys)));
+    }
+    let (mut chunks, mut file) = (client.read_base(base, 0, RPC_DEADLINE), Vec::new());
+    while let Some(chunk) = chunks.next().await.map_err(unreadable)? {
+        file.extend_from_slice(&chunk);
+    }
+    Image::from_base(base, &file)
+}
+
+fn unreadable(why: impl Display) -> StoreError {
+    StoreError::cannot("read", why)
+}

@@ -1,0 +1,170 @@
+//! The holder's background work: it renews the lease, appends commits in order, and compacts. All of it ends when the lease is lost.
+
+use crate::image::Image;
+use crate::{StoreError, compact};
+use bytes::Bytes;
+use redoubt_client::{AppendError, AppendStart, Appender, Client, Grant};
+use redoubt_env::Env;
+use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, RPC_DEADLINE};
+use redoubt_types::{BootTime, Epoch, HolderId, ReplId, WallTime};
+use std::error::Error;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+
+const RENEWALS_PER_LEASE: u32 = 4;
+/// The holder gives up one part in this many of each lease, in case its clock is slower than the leader's.
+const MARGIN_DIVISOR: u32 = 10;
+/// The least time that one node gets to answer a renewal.
+const ATTEMPT_MIN: Duration = Duration::from_millis(500);
+/// How long the holder tries to renew a lease that has run out. It covers a few elections.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// A transaction that waits for its turn. `done` is dropped if the lease is lost first.
+pub(crate) struct Commit {
+    pub(crate) transaction: Bytes,
+    pub(crate) done: oneshot::Sender<()>,
+}
+
+/// One epoch of the journal.
+pub(crate) struct Writer {
+    pub(crate) env: Env,
+    pub(crate) client: Client,
+    pub(crate) replid: ReplId,
+    epoch: Epoch,
+    holder: HolderId,
+    duration: Duration,
+    /// When the last successful renewal was sent, or why the lease is lost. An error is final.
+    renewed: watch::Sender<Result<BootTime, StoreError>>,
+    image: Mutex<Image>,
+}
+
+impl Writer {
+    pub(crate) fn new(
+        env: &Env,
+        client: Client,
+        holder: HolderId,
+        grant: &Grant,
+        duration: Duration,
+    ) -> Self {
+        Writer {
+            env: env.clone(),
+            client,
+            replid: grant.lineage.last().replid,
+            epoch: grant.epoch,
+            holder,
+            duration,
+            renewed: watch::Sender::new(Ok(grant.sent_at)),
+            image: Mutex::default(),
+        }
+    }
+
+    /// The committed content.
+    pub(crate) fn image(&self) -> MutexGuard<'_, Image> {
+        self.image.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How much longer the lease is certainly valid.
+    pub(crate) fn remaining(&self) -> Duration {
+        match *self.renewed.borrow() {
+            Ok(sent) => sent
+                .plus(self.duration - self.duration / MARGIN_DIVISOR)
+                .since(self.env.now()),
+            Err(_) => Duration::ZERO,
+        }
+    }
+
+    pub(crate) async fn lost(&self) -> StoreError {
+        let mut renewed = self.renewed.subscribe();
+        loop {
+            if let Err(error) = &*renewed.borrow_and_update() {
+                return error.clone();
+            }
+            let _never_closed = renewed.changed().await;
+        }
+    }
+
+    pub(crate) async fn release(&self) {
+        // The lease must be invalid here before another operator can have it.
+        self.record(Err(StoreError::Lost("it was released".to_owned())));
+        if let Err(error) = self.client.release(self.epoch, self.holder, RPC_DEADLINE).await {
+            tracing::debug!("the lease was not given back: {error}");
+        }
+    }
+
+    pub(crate) async fn keep_lease(self: Arc<Self>) {
+        let attempt = (self.duration / 3).clamp(ATTEMPT_MIN, RPC_DEADLINE);
+        self.until_lost(async {
+            loop {
+                let deadline = self.remaining() + GRACE;
+                let renewed = self
+                    .client
+                    .renew_within(self.epoch, self.holder, attempt, deadline)
+                    .await?;
+                self.record(Ok(renewed.sent_at));
+                self.env
+                    .sleep_until(renewed.sent_at.plus(self.duration / RENEWALS_PER_LEASE))
+                    .await;
+            }
+        })
+        .await;
+    }
+
+    pub(crate) async fn write(self: Arc<Self>, mut queue: mpsc::Receiver<Commit>) {
+        // The nodes refuse the first append unless the image ends exactly at their tail.
+        let mut appender = {
+            let image = self.image();
+            self.client.appender(AppendStart {
+                epoch: self.epoch,
+                replid: self.replid,
+                start: image.offset,
+                chain: image.chain,
+            })
+        };
+        let appending = self.until_lost(async {
+            while let Some(commit) = queue.recv().await {
+                let now = self.env.wall();
+                append(&mut appender, &commit.transaction, now).await?;
+                self.image().apply(&commit.transaction, now)?;
+                let _caller_may_be_gone = commit.done.send(());
+            }
+            Ok(())
+        });
+        tokio::select! {
+            biased;
+            () = appending => {}
+            () = compact::run(&self) => {}
+        }
+    }
+
+    /// Runs `work` until the lease is lost. A failure of `work` loses it.
+    async fn until_lost(&self, work: impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>>) {
+        tokio::select! {
+            biased;
+            _ = self.lost() => {}
+            Err(error) = work => self.record(Err(StoreError::Lost(error.to_string()))),
+        }
+    }
+
+    fn record(&self, outcome: Result<BootTime, StoreError>) {
+        self.renewed.send_modify(|renewed| {
+            if renewed.is_ok() {
+                *renewed = outcome;
+            }
+        });
+    }
+}
+
+/// Appends one transaction, in fragments if it is large, and waits until it is committed.
+async fn append(appender: &mut Appender, transaction: &Bytes, now: WallTime) -> Result<(), AppendError> {
+    for fragment in transaction.chunks(ENTRY_PAYLOAD_BYTES_MAX) {
+        while !appender.has_room() {
+            appender.next().await?;
+        }
+        appender.push(transaction.slice_ref(fragment), now);
+    }
+    while appender.committed() < appender.end() {
+        appender.next().await?;
+    }
+    Ok(())
+}

@@ -1,1 +1,98 @@
-//! SKELETON
+//! Random faults in two data centres. `OPERATOR_ROUNDS` sets the number of rounds, and `OPERATOR_SEED` the faults.
+//!
+//! A round causes one or two faults while clients write through the virtual IPs. The test then does only what people
+//! and an init system would do: it mends the network, boots hosts, and starts agents and operators. Everything else is
+//! left to the operator and the agents.
+
+mod address;
+mod declared;
+mod fault;
+mod load;
+mod world;
+
+use crate::lab::{Event, HOSTS, Lab, PATIENCE, setting};
+use address::Delays;
+use load::Load;
+use redoubt_tests::{Dice, eventually};
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+use world::World;
+
+#[tokio::test]
+async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
+    let Some(lab) = Lab::enter() else { return };
+    let (rounds, seed) = (setting("OPERATOR_ROUNDS", 4), setting("OPERATOR_SEED", 1));
+    println!("OPERATOR_ROUNDS={rounds} OPERATOR_SEED={seed}");
+    let mut world = World::start(&lab).await;
+    let mut roles = declared::reached(&lab).await;
+    let load = Load::start();
+    let mut delays = Delays::default();
+    let mut events = BTreeMap::new();
+
+    for round in 1..=rounds {
+        let mut dice = Dice::new(Dice::new(seed, round).roll(u64::MAX), 0);
+        let faults = fault::choose(&mut dice, &roles);
+        println!("round {round}: {faults:?} with {roles:?}");
+        load.progress().await;
+        let began = SystemTime::now();
+        // Some faults end within a lease, and some outlast the operator's.
+        let lasts = tokio::time::sleep(Duration::from_millis(500 + dice.roll(4000)));
+        for &fault in &faults {
+            world.cause(fault).await;
+        }
+        if fault::allow_service(&faults, &roles) {
+            delays.during_fault(began, address::answers(&fault::reachable(&faults)).await);
+        }
+        lasts.await;
+        for &fault in faults.iter().rev() {
+            world.mend(fault).await;
+        }
+        delays.after_mending(SystemTime::now(), address::answers(&HOSTS).await);
+
+        let cells = roles.cells;
+        roles = declared::reached(&lab).await;
+        assert_eq!(roles.cells, cells, "a cell was not restarted where it was");
+        world.assert_running();
+        load.assert_kept(&roles.cells).await;
+        each_task_has_one_event(&lab, &mut events).await;
+        println!("  declared state after {:.1?}", began.elapsed().unwrap());
+    }
+    println!(
+        "{rounds} rounds, {} tasks, {} acknowledged writes",
+        events.len(),
+        load.count()
+    );
+    delays.print();
+}
+
+/// Tasks are numbered in a row, so a gap is a task without an event. `known` holds the events of earlier rounds.
+async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
+    let events = eventually("an event for every task", PATIENCE, || async {
+        let mut events = lab.events().await;
+        events.sort_by_key(|event| event.task);
+        for pair in events.windows(2) {
+            assert_ne!(pair[0].task, pair[1].task, "a task has two events: {pair:?}");
+            if pair[0].task + 1 != pair[1].task {
+                return Err(format!("none between {pair:?}"));
+            }
+        }
+        Ok(events)
+    })
+    .await;
+    let last = events.last().expect("the deployment has events").task;
+    for event in events {
+        assert!(!event.outcome.is_empty(), "{event:?} has no outcome");
+        match known.insert(event.task, event.clone()) {
+            Some(earlier) => assert_eq!(earlier, event, "an event has changed"),
+            None => println!(
+                "  {}: {} ({}): {}, {}",
+                event.operator, event.what, event.why, event.result, event.outcome
+            ),
+        }
+    }
+    assert!(
+        known.keys().copied().eq(1..=last),
+        "events are lost: {:?}",
+        known.keys()
+    );
+}

@@ -104,8 +104,16 @@ impl Process {
 
     /// A frozen process counts as running. One that has ended and waits to be reaped does not.
     pub(crate) fn is_running(&self) -> bool {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid.as_raw_nonzero()));
-        status.is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
+        self.status()
+            .is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.status().is_ok_and(|status| status.contains("State:\tT"))
+    }
+
+    fn status(&self) -> std::io::Result<String> {
+        fs::read_to_string(format!("/proc/{}/status", self.pid.as_raw_nonzero()))
     }
 
     /// Does nothing if the process has ended.

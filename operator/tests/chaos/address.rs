@@ -1,0 +1,117 @@
+//! Finds out from the client's host when the virtual IPs answer from exactly the serving host.
+//!
+//! The client's neighbour cache has Linux's default settings, and is never flushed.
+
+use super::declared::health;
+use super::world::{PORT, VIRTUAL_IPS};
+use crate::lab::{CLIENT, Host, PATIENCE};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use redis::AsyncCommands;
+use redis::aio::MultiplexedConnection;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::time::{sleep, timeout};
+
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// The delay that the report compares with.
+const GOAL: Duration = Duration::from_secs(3);
+
+pub(super) struct Answer {
+    pub(super) host: Host,
+    at: SystemTime,
+    /// When the serving cell asked for its epoch.
+    takeover: SystemTime,
+}
+
+pub(super) async fn connect(ip: &str) -> redis::RedisResult<MultiplexedConnection> {
+    CLIENT
+        .connect(&SocketAddr::new(ip.parse().unwrap(), PORT).to_string())
+        .await
+}
+
+/// Waits for the first probe that succeeds. Probes overlap, so one that hangs does not delay the result.
+pub(super) async fn answers(reachable: &[Host]) -> Answer {
+    let deadline = Instant::now() + PATIENCE;
+    let mut probes = FuturesUnordered::new();
+    let mut failure = "no probe has ended".into();
+    while Instant::now() < deadline {
+        probes.push(probe(reachable));
+        let mut pause = std::pin::pin!(sleep(PROBE_PAUSE));
+        loop {
+            tokio::select! {
+                biased;
+                Some(result) = probes.next() => match result {
+                    Ok(answer) => return answer,
+                    Err(error) => failure = error,
+                },
+                () = &mut pause => break,
+            }
+        }
+    }
+    panic!("the address does not answer from the serving host: {failure}");
+}
+
+/// Both addresses take a write, the client sends their packets to the serving host, and no other of the `reachable`
+/// hosts has them. A write alone would prove little, because a standby passes its clients on.
+pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> {
+    for ip in VIRTUAL_IPS {
+        let write = async { connect(ip).await?.set::<_, _, ()>("probe", ip).await };
+        timeout(PATIENCE / 20, write)
+            .await?
+            .map_err(|error| format!("{ip}: {error}"))?;
+    }
+    let host = match VIRTUAL_IPS.map(|ip| CLIENT.neighbour(ip)) {
+        [Some(ipv4), Some(ipv6)] if ipv4 == ipv6 => ipv4,
+        neighbours => return Err(format!("the client's neighbours are {neighbours:?}").into()),
+    };
+    for &other in reachable {
+        let held = other.virtual_ips();
+        if held.len() != if other == host { VIRTUAL_IPS.len() } else { 0 } {
+            return Err(format!("the client sends to {host}, and {other} has {held:?}").into());
+        }
+    }
+    let at = SystemTime::now();
+    let writer = &health(host, "/primary").await?["primary"];
+    if writer["cell"] != host.name {
+        return Err(format!("{host} takes {writer} for the writer").into());
+    }
+    let takeover = SystemTime::UNIX_EPOCH + Duration::from_millis(writer["since"].as_u64().unwrap());
+    Ok(Answer { host, at, takeover })
+}
+
+/// How long the address took to answer, by the moment that is counted from.
+#[derive(Default)]
+pub(super) struct Delays(std::collections::BTreeMap<&'static str, Vec<Duration>>);
+
+impl Delays {
+    pub(super) fn during_fault(&mut self, began: SystemTime, answer: Answer) {
+        if answer.takeover + Duration::from_millis(1) < began {
+            return self.record("a fault without a takeover", began, &answer);
+        }
+        self.record("a fault with a takeover", began, &answer);
+        self.record("the takeover", answer.takeover, &answer);
+    }
+
+    pub(super) fn after_mending(&mut self, mended: SystemTime, answer: Answer) {
+        self.record("the end of the fault", mended, &answer);
+    }
+
+    fn record(&mut self, moment: &'static str, from: SystemTime, answer: &Answer) {
+        let delay = answer.at.duration_since(from).unwrap_or_default();
+        println!("  {} answers {delay:.2?} after {moment}", answer.host);
+        self.0.entry(moment).or_default().push(delay);
+    }
+
+    pub(super) fn print(self) {
+        for (moment, mut delays) in self.0 {
+            delays.sort();
+            let count = delays.len();
+            let (median, maximum) = (delays[count / 2], delays[count - 1]);
+            let late = delays.iter().filter(|&&delay| delay > GOAL).count();
+            println!(
+                "from {moment}: median {median:.2?}, maximum {maximum:.2?}, {late} of {count} over {GOAL:?}"
+            );
+        }
+    }
+}

@@ -1,36 +1,35 @@
-#![allow(unused, missing_docs)] // SKELETON
-use redoubt_env::{Env, net::BoxFuture};
-use redoubt_executor::{Executor, Failure, Weight};
-use redoubt_workload::{Action, Deployed, Site, Token};
+//! `redoubt-agent` runs the operator's workloads on one host. [`AgentSite`] is its client.
+//!
+//! ```text
+//! client ─▶ port ─▶ check ─▶ record ─▶ directory         an action is answered once its record is durable
+//!                              │
+//!                          supervisor ─▶ render ─▶ runner   one task for each workload makes the processes match
+//! ```
+//!
+//! `check`, `record`, `render` and `health` are pure. The agent does not know why a workload is wanted, or whether a process that exists
+//! does its work.
 
-/// Makes clients of agents.
-#[derive(Clone)]
-pub struct Agents {}
-impl Agents {
-    pub fn new(
-        env: &Env,
-        executor: &Executor,
-        tls: &redoubt_security::ClusterTls,
-        reloads: &redoubt_security::Reloads,
-    ) -> std::io::Result<Self> {
-        todo!()
-    }
-    /// The host `name`, whose agent listens at `address`. Does no I/O. An agent with another name refuses every request.
-    pub fn site(&self, name: &str, address: &str) -> AgentSite {
-        todo!()
-    }
+mod check;
+mod client;
+mod directory;
+mod flags;
+mod health;
+mod logs;
+mod metrics;
+mod port;
+mod record;
+mod render;
+mod runner;
+#[cfg(test)]
+mod samples;
+mod service;
+mod watchdog;
+mod workloads;
+
+#[allow(unreachable_pub, clippy::all, reason = "generated")]
+mod proto {
+    tonic::include_proto!("redoubt.agent.v1");
 }
-pub struct AgentSite {}
-impl Site for AgentSite {
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<Deployed>, Failure>> {
-        todo!()
-    }
-    fn perform<'a>(
-        &'a self,
-        token: Token,
-        weight: Weight,
-        action: &'a Action,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
-        todo!()
-    }
-}
+
+pub use client::{AgentSite, Agents};
+pub use service::main;

@@ -1,2 +1,5 @@
-#![allow(unused, missing_docs)] // SKELETON
-fn main() {}
+//! The program `redoubt-agent`.
+
+fn main() -> std::process::ExitCode {
+    redoubt_agent::main()
+}

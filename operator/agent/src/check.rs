@@ -1,0 +1,145 @@
+//! Decides whether this host can run a description.
+//!
+//! The checks catch mistakes that would break the agent's promises. They are no defence against an admin, who may load a module.
+//! A refusal never quotes the value of a setting, which may be secret.
+
+#[cfg(test)]
+mod tests;
+
+use crate::render::Host;
+use redoubt_client::parse_address;
+use redoubt_workload::{Cell, Kind, Server, Settings, Workload, check_name};
+use std::ops::Range;
+
+// The agent sets these flags and directives itself, or relies on their defaults.
+const OWNED_BY_ALL: &str = "name listen config check-config print-config help version";
+const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
+    upstream upstream-tls upstream-password-file";
+const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir fold-dir redis-server replica-password-file \
+    from-archive into let-go until-tail";
+const OWNED_NODE: &str = "dir";
+const OWNED_ETCD: &str = "data-dir wal-dir config-file";
+const OWNED_SERVER: &str = "port bind protected-mode dir include daemonize supervised pidfile logfile appendonly \
+    cluster-enabled requirepass masterauth primaryauth replicaof slaveof replica-read-only slave-read-only \
+    replica-announce-ip slave-announce-ip replica-announce-port slave-announce-port";
+
+/// Checks a description. `others` are the descriptions that the host already has.
+pub(crate) fn check(host: &Host, workload: &Workload, others: &[Workload]) -> Result<(), String> {
+    check_name(&workload.name)?;
+    if workload.containers != 1 {
+        return Err(format!(
+            "a host runs one container of a workload, not {}",
+            workload.containers
+        ));
+    }
+    check_ports(workload, others)?;
+    match &workload.kind {
+        Kind::Cell(cell) => {
+            if cell.server.endpoints.is_empty() {
+                return Err("a cell needs the journal's endpoints".to_owned());
+            }
+            check_server(&cell.server)?;
+            check_settings(&cell.proxy, OWNED_PROXY)?;
+            check_settings(&cell.replay, OWNED_REPLAY)
+        }
+        Kind::Plain(server) => check_server(server),
+        Kind::Node(node) => {
+            check_address(&node.listen)?;
+            let has = |key| node.settings.contains_key(key);
+            let has_certificate = has("cluster-cert") && has("cluster-key");
+            if !host.tls.is_empty() && !has_certificate {
+                return Err("with TLS, a journal node needs its own cluster-cert and cluster-key".to_owned());
+            }
+            check_settings(&node.settings, OWNED_NODE)
+        }
+        Kind::Etcd(etcd) => check_settings(&etcd.settings, OWNED_ETCD),
+    }
+}
+
+fn check_ports(workload: &Workload, others: &[Workload]) -> Result<(), String> {
+    let Some(own) = ports(workload) else { return Ok(()) };
+    if let Some(port) = own.clone().find(|port| !(1..=65535).contains(port)) {
+        return Err(format!("the workload would need the invalid port {port}"));
+    }
+    for other in others.iter().filter(|other| other.name != workload.name) {
+        if let Some(port) = ports(other).into_iter().flatten().find(|port| own.contains(port)) {
+            return Err(format!("port {port} belongs to {}", other.name));
+        }
+    }
+    Ok(())
+}
+
+/// The ports of an instance. A quorum's member names whole addresses instead.
+fn ports(workload: &Workload) -> Option<Range<u32>> {
+    let (first, count) = match &workload.kind {
+        Kind::Cell(cell) => (cell.server.port, Cell::PORTS),
+        Kind::Plain(server) => (server.port, 1),
+        Kind::Node(_) | Kind::Etcd(_) => return None,
+    };
+    Some(u32::from(first)..u32::from(first) + u32::from(count))
+}
+
+fn check_server(server: &Server) -> Result<(), String> {
+    server.secret.as_deref().map_or(Ok(()), check_name)?;
+    server
+        .endpoints
+        .iter()
+        .try_for_each(|endpoint| check_address(endpoint))?;
+    for address in &server.addresses {
+        let (ip, prefix) = (address.ip, address.prefix);
+        let bits = if ip.is_ipv4() { 32 } else { 128 };
+        if !(1..=bits).contains(&prefix) || ip.is_unspecified() || ip.is_multicast() {
+            return Err(format!("{ip}/{prefix} can't be a virtual IP"));
+        }
+    }
+    for (number, line) in (1..).zip(&server.config) {
+        // The server ignores a directive's case, and would remove quotes around it.
+        let directive = line
+            .split_whitespace()
+            .next()
+            .unwrap_or_default()
+            .to_ascii_lowercase();
+        if !is_key(&directive) || line.contains(char::is_control) {
+            return Err(format!(
+                "config line {number} must be one directive, without control characters"
+            ));
+        }
+        refuse_owned(&directive, OWNED_SERVER)?;
+    }
+    Ok(())
+}
+
+fn check_address(address: &str) -> Result<(), String> {
+    if parse_address(address)? == address {
+        return Ok(());
+    }
+    Err(format!("the address {address:?} contains white space"))
+}
+
+fn check_settings(settings: &Settings, owned: &str) -> Result<(), String> {
+    for (key, value) in settings {
+        if !is_key(key) {
+            return Err(format!("{key:?} is not the name of a flag"));
+        }
+        if value.contains(char::is_control) {
+            return Err(format!("the value of {key} contains a control character"));
+        }
+        refuse_owned(key, OWNED_BY_ALL)?;
+        refuse_owned(key, owned)?;
+    }
+    Ok(())
+}
+
+fn is_key(word: &str) -> bool {
+    word.starts_with(|c: char| c.is_ascii_lowercase())
+        && word
+            .bytes()
+            .all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.'))
+}
+
+fn refuse_owned(key: &str, owned: &str) -> Result<(), String> {
+    if owned.split(' ').any(|word| word == key) {
+        return Err(format!("{key} can't be set: the agent controls it"));
+    }
+    Ok(())
+}

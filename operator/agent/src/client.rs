@@ -1,0 +1,151 @@
+//! The operator's side of the agent's API.
+
+use crate::proto::agent_client::AgentClient;
+use crate::proto::{ObserveRequest, PerformRequest};
+use hyper_util::rt::TokioIo;
+use redoubt_env::Env;
+use redoubt_env::net::{BoxFuture, Net};
+use redoubt_executor::{Command, Executor, Failure, Pool, Weight};
+use redoubt_security::{Caller, ClusterTls, Reloads, Role};
+use redoubt_workload::{Action, Deployed, Site, Token};
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Code, Status};
+
+/// A channel reconnects on a task of its own, which the executor's timeout does not end. This deadline does.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(30);
+
+type Connection = AgentClient<Channel>;
+
+/// Makes clients of agents.
+#[derive(Clone)]
+pub struct Agents {
+    executor: Executor,
+    net: Arc<dyn Net>,
+}
+
+impl Agents {
+    /// With `tls`, an agent must show a certificate that names its host and has the role `writer`.
+    ///
+    /// # Errors
+    /// When the certificates can't be read.
+    pub fn new(env: &Env, executor: &Executor, tls: &ClusterTls, reloads: &Reloads) -> io::Result<Self> {
+        let net: Arc<dyn Net> = match tls.net(env)? {
+            None => Arc::clone(env.net()),
+            Some(net) => {
+                let reloaded = net.clone();
+                reloads.add("the certificates for agents", move || reloaded.read_again());
+                Arc::new(net.demanding(Arc::new(check_certificate)).awaiting_greeting())
+            }
+        };
+        Ok(Agents {
+            executor: executor.clone(),
+            net,
+        })
+    }
+
+    /// The host `name`, whose agent listens at `address`. Does no I/O. An agent with another name refuses every request.
+    pub fn site(&self, name: &str, address: &str) -> AgentSite {
+        AgentSite {
+            agents: self.clone(),
+            name: name.to_owned(),
+            address: address.to_owned(),
+            pool: Pool::default(),
+        }
+    }
+}
+
+fn check_certificate(shown: &[u8]) -> io::Result<()> {
+    match Caller::of(shown)? {
+        agent if agent.may(Role::Writer) => Ok(()),
+        other => Err(io::Error::other(format!(
+            "{other}; an agent needs the role writer"
+        ))),
+    }
+}
+
+/// A host, reached through its agent.
+pub struct AgentSite {
+    agents: Agents,
+    name: String,
+    address: String,
+    pool: Pool<Connection>,
+}
+
+impl Site for AgentSite {
+    fn observe(&self) -> BoxFuture<'_, Result<Vec<Deployed>, Failure>> {
+        let command = Command::new(Weight::Low, &self.name, "list the workloads").once();
+        let attempt = move |idle| async move {
+            let mut connection = self.connection(idle).await?;
+            let request = ObserveRequest {
+                agent: self.name.clone(),
+            };
+            let answer = connection.observe(request).await.map_err(failure)?;
+            let deployed = serde_json::from_str(&answer.get_ref().deployed_json)
+                .map_err(|error| Failure::Transient(format!("read the agent's answer: {error}")))?;
+            Ok((deployed, connection))
+        };
+        Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
+    }
+
+    fn perform<'a>(
+        &'a self,
+        token: Token,
+        weight: Weight,
+        action: &'a Action,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        let (verb, workload) = crate::record::verb_and_workload(action);
+        let command = Command::new(weight, &self.name, format!("{verb} {workload}"));
+        let attempt = move |idle| async move {
+            let request = PerformRequest {
+                agent: self.name.clone(),
+                epoch: token.epoch,
+                task: token.task,
+                action_json: serde_json::to_string(action)
+                    .map_err(|error| Failure::Refused(error.to_string()))?,
+            };
+            let mut connection = self.connection(idle).await?;
+            connection.perform(request).await.map_err(failure)?;
+            Ok(((), connection))
+        };
+        Box::pin(self.agents.executor.run_pooled(command, &self.pool, attempt))
+    }
+}
+
+impl AgentSite {
+    async fn connection(&self, idle: Option<Connection>) -> Result<Connection, Failure> {
+        if let Some(connection) = idle {
+            return Ok(connection);
+        }
+        let (net, address) = (Arc::clone(&self.agents.net), self.address.clone());
+        let connector = tower::service_fn(move |_: Uri| {
+            let (net, address) = (Arc::clone(&net), address.clone());
+            async move { net.connect(&address).await.map(TokioIo::new) }
+        });
+        let endpoint = Endpoint::from_static("http://agent").connect_timeout(CONNECT_DEADLINE);
+        let connecting: BoxFuture<'_, _> = Box::pin(endpoint.connect_with_connector(connector));
+        connecting.await.map(AgentClient::new).map_err(|error| {
+            Failure::Transient(format!("connect to {}: {}", self.address, root_cause(&error)))
+        })
+    }
+}
+
+fn failure(status: Status) -> Failure {
+    let why = status
+        .source()
+        .map_or_else(|| status.message().to_owned(), root_cause);
+    match status.code() {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::PermissionDenied | Code::OutOfRange => {
+            Failure::Refused(why)
+        }
+        Code::Unimplemented => Failure::Refused("the service at this address is not an agent".to_owned()),
+        _ => Failure::Transient(why),
+    }
+}
+
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}

@@ -1,0 +1,196 @@
+//! The agent's directory. All methods but `open` and `run` block, so call them through [`Directory::run`].
+//!
+//! ```text
+//! LOCK
+//! records/NAME.json      {"format": 1, "record": ...}
+//! workloads/NAME/        data/, server.conf, PROCESS.log, PROCESS.log.1, PROCESS.pid
+//! aside/NAME-TIME/       the directory of a removed member
+//! ```
+
+use crate::record::Record;
+use crate::render::Role;
+use redoubt_env::Env;
+use redoubt_env::files::{DirLock, Files, read_through, write_private};
+use serde_json::{Value, json};
+use std::fs::DirBuilder;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The version of the records, and of the layout that they refer to.
+const FORMAT: u64 = 1;
+/// Far more than any file that the agent writes.
+const FILE_BYTES_MAX: usize = 16 << 20;
+/// A killed agent keeps its lock for a moment. The next one waits this long for it.
+const LOCK_WAIT: Duration = Duration::from_secs(2);
+
+/// Clones share the lock, so it lasts until the last write has ended.
+#[derive(Clone)]
+pub(crate) struct Directory {
+    env: Env,
+    root: PathBuf,
+    _lock: Arc<dyn DirLock>,
+}
+
+impl Directory {
+    /// Creates and locks the directory.
+    pub(crate) async fn open(env: &Env, root: &str) -> io::Result<Directory> {
+        let (env, root) = (env.clone(), PathBuf::from(root));
+        blocking(move || {
+            for part in ["records", "workloads"] {
+                create_private(&**env.files(), &root.join(part))?;
+            }
+            let _lock = lock(&env, &root).map_err(failed("lock", &root))?.into();
+            Ok(Directory { env, root, _lock })
+        })
+        .await
+    }
+
+    /// Runs `work` on another thread. It runs to its end even if the caller is cancelled.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let directory = self.clone();
+        blocking(move || work(&directory)).await
+    }
+
+    pub(crate) fn files(&self) -> &dyn Files {
+        &**self.env.files()
+    }
+
+    pub(crate) fn workload(&self, name: &str) -> PathBuf {
+        self.root.join("workloads").join(name)
+    }
+
+    pub(crate) fn log(&self, name: &str, role: Role) -> PathBuf {
+        self.workload(name).join(format!("{role}.log"))
+    }
+
+    pub(crate) fn pid_file(&self, name: &str, role: Role) -> PathBuf {
+        self.workload(name).join(format!("{role}.pid"))
+    }
+
+    /// Reads all records. An unreadable one is an error: to skip it would forget a token, and report that a member has no data.
+    pub(crate) fn load(&self) -> io::Result<Vec<(String, Record)>> {
+        let dir = self.root.join("records");
+        // The last agent may have died between a rename and its sync.
+        self.files().sync_dir(&dir).map_err(failed("sync", &dir))?;
+        let mut records = Vec::new();
+        for file in self.files().list(&dir).map_err(failed("list", &dir))? {
+            if let Some(name) = file.strip_suffix(".json") {
+                let path = dir.join(&file);
+                records.push((
+                    name.to_owned(),
+                    read_record(&path).map_err(failed("read", &path))?,
+                ));
+            }
+        }
+        Ok(records)
+    }
+
+    /// Replaces a record, atomically and durably.
+    pub(crate) fn store(&self, name: &str, record: &Record) -> io::Result<()> {
+        let dir = self.root.join("records");
+        let content = json!({ "format": FORMAT, "record": record });
+        write_text(&dir.join(format!("{name}.json")), &format!("{content:#}\n"))?;
+        self.files().sync_dir(&dir).map_err(failed("sync", &dir))
+    }
+
+    pub(crate) fn create_data(&self, name: &str) -> io::Result<()> {
+        create_private(self.files(), &self.workload(name).join("data"))
+    }
+
+    /// Whether a member has data. A directory that can't be read counts as data, because a quorum without any is bootstrapped.
+    pub(crate) fn has_data(&self, name: &str, role: Role) -> bool {
+        let (dir, suffix) = match role {
+            Role::Node => ("data", ""),
+            // An etcd that has lost its data creates other files before it refuses to start.
+            Role::Etcd => ("data/member/wal", ".wal"),
+            Role::Replay | Role::Server | Role::Proxy => return false,
+        };
+        match self.files().list(&self.workload(name).join(dir)) {
+            Ok(entries) => entries.iter().any(|entry| entry.ends_with(suffix)),
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        }
+    }
+
+    /// Deletes a workload's directory durably, if it exists.
+    pub(crate) fn delete(&self, name: &str) -> io::Result<()> {
+        let dir = self.workload(name);
+        if_found(self.files().remove_dir(&dir)).map_err(failed("remove", &dir))?;
+        self.files().sync_dir(&self.root.join("workloads"))
+    }
+
+    /// Moves a workload's directory aside durably, if it exists.
+    pub(crate) fn move_aside(&self, name: &str) -> io::Result<()> {
+        let (dir, aside) = (self.workload(name), self.root.join("aside"));
+        create_private(self.files(), &aside)?;
+        let target = aside.join(format!("{name}-{}", self.env.wall()));
+        if_found(self.files().rename(&dir, &target)).map_err(failed("move", &dir))?;
+        self.files().sync_dir(&aside)?;
+        self.files().sync_dir(&self.root.join("workloads"))
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "with one storage thread, a workload's hung disk would delay the others"
+)]
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn lock(env: &Env, root: &Path) -> io::Result<Box<dyn DirLock>> {
+    let deadline = env.now().plus(LOCK_WAIT);
+    while env.now() < deadline {
+        match env.files().lock_dir(root) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => env.block(LOCK_WAIT / 40),
+            result => return result,
+        }
+    }
+    Err(io::Error::other("another agent uses this directory"))
+}
+
+fn read_record(path: &Path) -> io::Result<Record> {
+    let mut content: Value = serde_json::from_str(&read_text(path)?)?;
+    if content["format"] != FORMAT {
+        let found = &content["format"];
+        return Err(io::Error::other(format!(
+            "it has format {found}, and this version reads format {FORMAT}"
+        )));
+    }
+    Ok(serde_json::from_value(content["record"].take())?)
+}
+
+fn create_private(files: &dyn Files, dir: &Path) -> io::Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    // The second call makes it durable.
+    created
+        .and_then(|()| files.create_dir(dir))
+        .map_err(failed("create", dir))
+}
+
+pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&read_through(path, FILE_BYTES_MAX)?).into_owned())
+}
+
+/// Replaces a file atomically. Only the agent's user can read it.
+pub(crate) fn write_text(path: &Path, text: &str) -> io::Result<()> {
+    write_private(path, text.as_bytes()).map_err(failed("write", path))
+}
+
+/// Turns a missing file into `None`.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Adds verb and object to an error.
+pub(crate) fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{verb} {}: {error}", path.display()))
+}

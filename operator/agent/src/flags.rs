@@ -1,0 +1,144 @@
+//! The agent's settings.
+
+use crate::render::{Host, Role};
+use clap::{Parser, ValueEnum};
+use redoubt_client::refuse_url;
+use redoubt_executor::ExecutorFlags;
+use redoubt_security::ClusterTls;
+use redoubt_security::limits::CONNECTION_RATE_MAX;
+use redoubt_workload::{Settings, check_name};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Runs the operator's workloads on this host, and holds their virtual IPs.
+#[derive(Debug, Parser)]
+#[command(name = "redoubt-agent", version)]
+pub(crate) struct Flags {
+    /// The host's name in the operator's declaration.
+    #[arg(long, value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
+    pub(crate) name: String,
+    /// Address for the operator.
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7500")]
+    pub(crate) listen: SocketAddr,
+    /// The host's address, on which its workloads listen. The default is the address of --listen.
+    #[arg(long, value_name = "IP")]
+    pub(crate) advertise: Option<IpAddr>,
+    /// Listen beyond loopback without TLS. Anyone who reaches the port can then run code as the agent's user.
+    #[arg(long)]
+    pub(crate) allow_plaintext: bool,
+    /// Directory for the agent's state, and for the data and logs of all workloads.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+    /// Directory with one file for each secret. The file's only line is the password.
+    #[arg(long, value_name = "DIR", default_value = "/etc/redoubt/secrets")]
+    pub(crate) secrets_dir: PathBuf,
+    /// How processes are started: process or systemd.
+    #[arg(long, value_enum, default_value = "process")]
+    pub(crate) runner: RunnerKind,
+    /// How long a process may take to end after SIGTERM, before it is killed.
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = redoubt_config::duration)]
+    pub(crate) stop_timeout: Duration,
+    /// The Redis or Valkey server program.
+    #[arg(long, value_name = "PATH", default_value = "redis-server")]
+    pub(crate) redis_server: PathBuf,
+    /// The etcd program.
+    #[arg(long, value_name = "PATH", default_value = "etcd")]
+    pub(crate) etcd: PathBuf,
+    /// Address that serves GET /metrics in the Prometheus text format.
+    #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_METRICS")]
+    pub(crate) metrics: Option<String>,
+    /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
+    #[arg(long, value_name = "FILE")]
+    pub(crate) metrics_token_file: Option<PathBuf>,
+    /// Maximum new connections per second from one host, on each port.
+    #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) connection_rate_max: u32,
+    #[command(flatten)]
+    pub(crate) executor: ExecutorFlags,
+    #[command(flatten)]
+    pub(crate) tls: ClusterTls,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RunnerKind {
+    /// The agent starts each process itself.
+    Process,
+    /// Each process is a systemd unit.
+    Systemd,
+}
+
+impl Flags {
+    /// Whether other machines can use the port without a certificate.
+    pub(crate) fn is_open_to_all(&self) -> bool {
+        !self.tls.is_set() && !self.listen.ip().is_loopback()
+    }
+
+    /// Checks the flags against each other, and describes the host.
+    pub(crate) fn host(&self) -> Result<Host, String> {
+        if self.is_open_to_all() && !self.allow_plaintext {
+            return Err(format!(
+                "anyone who reaches {} could run code on this host: set --cluster-ca, --cluster-cert and --cluster-key, or --allow-plaintext",
+                self.listen
+            ));
+        }
+        let ip = self.advertise.unwrap_or(self.listen.ip());
+        if ip.is_unspecified() {
+            return Err(format!(
+                "{ip} is a wildcard: name the host's address with --advertise"
+            ));
+        }
+        let mut tls = Settings::new();
+        for (flag, file) in [
+            ("cluster-ca", &self.tls.cluster_ca),
+            ("cluster-cert", &self.tls.cluster_cert),
+            ("cluster-key", &self.tls.cluster_key),
+        ] {
+            if let Some(file) = file {
+                tls.insert(flag.to_owned(), absolute(file)?);
+            }
+        }
+        let programs = [
+            (Role::Replay, own_program("redoubt-replay")?),
+            (Role::Server, program(&self.redis_server)?),
+            (Role::Proxy, own_program("redoubt-proxy")?),
+            (Role::Node, own_program("redoubt-journal")?),
+            (Role::Etcd, program(&self.etcd)?),
+        ];
+        Ok(Host {
+            name: self.name.clone(),
+            ip,
+            dir: absolute(&self.dir)?,
+            secrets_dir: absolute(&self.secrets_dir)?,
+            programs: programs.into(),
+            tls,
+        })
+    }
+}
+
+/// Redoubt's programs are beside the agent, or else on the PATH.
+fn own_program(name: &str) -> Result<String, String> {
+    match std::env::current_exe().map(|agent| agent.with_file_name(name)) {
+        Ok(beside) if beside.is_file() => absolute(&beside),
+        _ => Ok(name.to_owned()),
+    }
+}
+
+/// A bare name is looked up on the PATH at each start.
+fn program(path: &Path) -> Result<String, String> {
+    match path.to_str() {
+        Some(name) if !name.contains('/') => Ok(name.to_owned()),
+        _ => absolute(path),
+    }
+}
+
+/// Processes have other working directories than the agent, and paths become lines of their files.
+fn absolute(path: &Path) -> Result<String, String> {
+    let whole = std::path::absolute(path).map_err(|error| format!("resolve {path:?}: {error}"))?;
+    match PathBuf::from_iter(whole.components()).to_str() {
+        Some(text) if !text.contains(char::is_control) => Ok(text.to_owned()),
+        _ => Err(format!(
+            "the path {whole:?} must be UTF-8 without control characters"
+        )),
+    }
+}

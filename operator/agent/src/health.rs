@@ -1,0 +1,146 @@
+//! What the agent has seen of a workload's processes. Decides what it reports, and when it restarts a process unasked.
+
+use crate::record::{Goal, Record};
+use crate::render::{Host, Role, render};
+use redoubt_types::BootTime;
+use redoubt_workload::{Container, Deployed, Status};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The first pause before a quorum's member restarts. It is short because the operator can't do much without its journal.
+const MEMBER_PAUSE: Duration = Duration::from_millis(500);
+/// The longest pause for a member, and the pause for all other processes. The operator normally revives those sooner.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A member that ran this long gets the first pause again.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+/// It is not stored, so a new agent starts at once all that it can't adopt.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    /// A process that is missing here is due to start.
+    processes: BTreeMap<Role, Condition>,
+    /// The last pause of a member that keeps ending.
+    backoff: Duration,
+    pub(crate) has_data: bool,
+    /// Why the supervisor's last step failed.
+    pub(crate) obstacle: Option<String>,
+}
+
+#[derive(Debug)]
+enum Condition {
+    Running { since: BootTime },
+    Ended { why: String, restart_at: BootTime },
+}
+
+impl Health {
+    pub(crate) fn started(&mut self, role: Role, now: BootTime) {
+        self.processes.insert(role, Condition::Running { since: now });
+    }
+
+    /// The agent has stopped the process, or is about to start it.
+    pub(crate) fn forget(&mut self, role: Role) {
+        self.processes.remove(&role);
+    }
+
+    /// The process ended unasked, or could not start.
+    pub(crate) fn ended(&mut self, role: Role, why: String, now: BootTime) {
+        self.backoff = match self.processes.get(&role) {
+            Some(Condition::Running { since }) if now.since(*since) >= STABLE_AFTER => MEMBER_PAUSE,
+            _ => (self.backoff * 2).clamp(MEMBER_PAUSE, PAUSE_MAX),
+        };
+        let restart_at = now.plus(if role.is_member() { self.backoff } else { PAUSE_MAX });
+        self.processes.insert(role, Condition::Ended { why, restart_at });
+    }
+
+    /// Makes all ended processes due.
+    pub(crate) fn revive(&mut self) {
+        self.processes
+            .retain(|_, condition| matches!(condition, Condition::Running { .. }));
+    }
+
+    pub(crate) fn is_due(&self, role: Role, now: BootTime) -> bool {
+        match self.processes.get(&role) {
+            None => true,
+            Some(Condition::Running { .. }) => false,
+            Some(Condition::Ended { restart_at, .. }) => *restart_at <= now,
+        }
+    }
+
+    /// What the operator sees. `None` for a removed workload.
+    pub(crate) fn report(&self, host: &Host, record: &Record) -> Option<Deployed> {
+        let workload = record.workload.clone()?;
+        let wanted = render(host, &workload);
+        let started = record.started.as_ref().unwrap_or(&wanted);
+        let container = Container {
+            name: host.name.clone(),
+            incarnation: record.incarnation.clone(),
+            address: started.address.clone(),
+            status: self.status(record),
+            outdated: *started != wanted,
+            has_data: self.has_data,
+        };
+        Some(Deployed {
+            workload,
+            removing: record.goal == Goal::Remove,
+            route: None,
+            containers: vec![container],
+        })
+    }
+
+    fn status(&self, record: &Record) -> Status {
+        let (mut last_running, mut first_missing, mut ended) = (None, None, Vec::new());
+        for role in record.roles() {
+            match self.processes.get(role) {
+                Some(Condition::Running { .. }) => last_running = Some(role),
+                Some(Condition::Ended { why, .. }) => ended.push(why.as_str()),
+                None => first_missing = first_missing.or(Some(role)),
+            }
+        }
+        let doing = match (record.goal, last_running, first_missing) {
+            (Goal::Run, _, _) if !ended.is_empty() => return Status::Ended(ended.join("; ")),
+            (Goal::Run, _, None) => return Status::Running,
+            (Goal::Run, _, Some(role)) => format!("starting {role}"),
+            (Goal::Restart | Goal::Remove, Some(role), _) => format!("stopping {role}"),
+            (Goal::Restart, None, _) => "restarting".to_owned(),
+            (Goal::Remove, None, _) => "removing the data".to_owned(),
+        };
+        Status::Pending(match &self.obstacle {
+            Some(obstacle) => format!("{doing}: {obstacle}"),
+            None => doing,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn design_1_members_restart_soon_and_back_off_and_other_processes_wait() {
+        // (process, how long it ran, the pause that follows), in milliseconds.
+        let rows = [
+            (Role::Node, 1, 500),
+            (Role::Node, 1, 1000),
+            (Role::Node, 9999, 2000),
+            (Role::Node, 1, 4000),
+            (Role::Node, 1, 8000),
+            (Role::Node, 1, 10_000),
+            (Role::Node, 10_000, 500),
+            (Role::Etcd, 10_000, 500),
+            (Role::Server, 1, 10_000),
+            (Role::Proxy, 60_000, 10_000),
+        ];
+        let at = |ms| BootTime::new(Duration::from_millis(ms));
+        let (mut health, mut now) = (Health::default(), 0);
+        for row @ (role, ran, pause) in rows {
+            health.started(role, at(now));
+            assert!(!health.is_due(role, at(now + ran)), "{row:?}");
+            health.ended(role, String::new(), at(now + ran));
+            now += ran + pause;
+            assert!(
+                !health.is_due(role, at(now - 1)) && health.is_due(role, at(now)),
+                "{row:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The logs of processes. A process appends to its file directly, because a pipe would break when the agent ends.
+
+use crate::directory::if_found;
+use redoubt_env::files::{File, Files, Mode, write_private};
+use redoubt_security::redact;
+use std::io;
+use std::path::Path;
+
+/// A log is rotated beyond this size. One older file is kept.
+const LOG_BYTES_MAX: u64 = 8 << 20;
+/// How much of a log is searched for the last line.
+const TAIL_BYTES: u64 = 4096;
+/// Maximum length of the line in a report.
+const LINE_CHARS_MAX: usize = 400;
+
+/// Moves the end of an oversized log to `NAME.log.1`, and empties the log. A line that is written between the two steps is lost.
+pub(crate) fn rotate(files: &dyn Files, path: &Path) -> io::Result<()> {
+    if let Some(log) = if_found(files.open(path, Mode::Write))?
+        && log.len()? > LOG_BYTES_MAX
+    {
+        let older = tail(&*log, LOG_BYTES_MAX)?;
+        // Truncating comes first, so that it works on a full disk.
+        log.set_len(0)?;
+        write_private(&path.with_extension("log.1"), &older)?;
+    }
+    Ok(())
+}
+
+/// The line that most likely says why a process ended.
+pub(crate) fn last_line(files: &dyn Files, path: &Path) -> io::Result<Option<String>> {
+    let bytes = tail(&*files.open(path, Mode::Read)?, TAIL_BYTES)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let mut lines = text.lines().rev().map(str::trim).filter(|line| !line.is_empty());
+    let line = match lines.next() {
+        // Redoubt's programs print their usage after an error in the flags.
+        Some(hint) if hint.ends_with("try '--help'.") => lines.find(|line| line.starts_with("error:")),
+        last => last,
+    };
+    Ok(line.map(|line| {
+        redact(line)
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(LINE_CHARS_MAX)
+            .collect()
+    }))
+}
+
+fn tail(file: &dyn File, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; bytes_max as usize];
+    let read = file.read_at(&mut bytes, file.len()?.saturating_sub(bytes_max))?;
+    bytes.truncate(read);
+    Ok(bytes)
+}

@@ -1,0 +1,57 @@
+//! The agent's metrics. docs/agent.md lists them.
+
+use crate::workloads::Workloads;
+use redoubt_metrics::Page;
+use redoubt_workload::{Container, Status};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Counts events since the agent started.
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) actions: AtomicU64,
+    pub(crate) failed_actions: AtomicU64,
+    pub(crate) process_failures: AtomicU64,
+}
+
+pub(crate) fn page(workloads: &Workloads, is_open_to_all: bool) -> Page {
+    let mut page = Page::of("redoubt_agent");
+    let deployed = workloads.observe();
+    let each = |holds: fn(&Container) -> bool| {
+        deployed.iter().map(move |one| {
+            let labels = vec![("workload", one.workload.name.clone())];
+            (labels, one.containers.iter().all(holds).into())
+        })
+    };
+    page.gauges(
+        "workload_running",
+        "Whether all processes of the workload exist",
+        each(|container| container.status == Status::Running),
+    );
+    page.gauges(
+        "workload_outdated",
+        "Whether the workload needs a restart to match its description",
+        each(|container| container.outdated),
+    );
+    page.gauge(
+        "is_open_to_all",
+        "Whether the agent listens beyond loopback without TLS",
+        is_open_to_all,
+    );
+    let counters = workloads.counters();
+    for (name, help, counter) in [
+        ("actions", "Actions that the agent accepted", &counters.actions),
+        (
+            "failed_actions",
+            "Actions that the agent refused or could not store",
+            &counters.failed_actions,
+        ),
+        (
+            "process_failures",
+            "Processes that ended unasked or could not start",
+            &counters.process_failures,
+        ),
+    ] {
+        page.counter(name, help, counter.load(Ordering::Relaxed));
+    }
+    page
+}

@@ -1,0 +1,175 @@
+//! The agent's gRPC port: TLS and the limits on connections.
+
+mod api;
+
+use crate::proto::agent_server::AgentServer;
+use crate::workloads::Workloads;
+use api::Api;
+use redoubt_env::Env;
+use redoubt_env::net::tls::TlsServer;
+use redoubt_env::net::{Conn, Prepare, Prepared, host_of};
+use redoubt_security::limits::{LOBBY_MAX, Limiter, Lobby, PortOptions, Slot};
+use redoubt_security::{Caller, ClusterTls, PacedLog, Role};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::Server;
+use tonic::transport::server::Connected;
+
+/// Maximum connections of admins, and again of all other roles.
+const CONNECTIONS_MAX: usize = 256;
+/// Maximum concurrent calls on one connection.
+const CALLS_MAX: u32 = 16;
+/// Maximum size of a request.
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// A connection gets a ping after this much silence, and has as long again to answer.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The pause after a failure to accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The other side of a connection. It has no certificate if the port has no TLS.
+#[derive(Clone)]
+pub(crate) struct Peer(Option<Caller>);
+
+/// A connection that has passed the handshake and the limits.
+pub(crate) struct Admitted {
+    conn: Box<dyn Conn>,
+    peer: Peer,
+    _slot: Slot,
+}
+
+struct Admission {
+    tls: Option<TlsServer>,
+    lobby: Lobby,
+    /// Admins are counted separately, so that readers can't lock out the operator.
+    admins: Limiter,
+    others: Limiter,
+    log: PacedLog,
+}
+
+pub(crate) async fn listen(
+    env: &Env,
+    address: SocketAddr,
+    tls: &ClusterTls,
+    ports: &PortOptions,
+) -> io::Result<Prepared<Admitted>> {
+    let tls = tls.of_node(env)?;
+    if let Some(tls) = tls.clone() {
+        ports
+            .reloads
+            .add("the agent port's certificates", move || tls.read_again());
+    }
+    let listener = env.net().listen(&address.to_string()).await;
+    let listener = listener.map_err(|error| io::Error::other(format!("listen at {address}: {error}")))?;
+    let limiter = || Limiter::new(env, ports.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4));
+    let admission = Arc::new(Admission {
+        tls,
+        lobby: Lobby::new(env, LOBBY_MAX),
+        admins: limiter(),
+        others: limiter(),
+        log: PacedLog::new(env),
+    });
+    let prepare: Prepare<Admitted> = Box::new(move |conn, address| {
+        let admission = Arc::clone(&admission);
+        Box::pin(async move {
+            admission.admit(conn, &address).await.inspect_err(|error| {
+                let host = host_of(&address);
+                admission
+                    .log
+                    .warn(format!("a connection from {host} was refused: {error}"));
+            })
+        })
+    });
+    Ok(Prepared::new(env.clone(), listener, prepare))
+}
+
+pub(crate) async fn serve(
+    env: &Env,
+    listener: Prepared<Admitted>,
+    name: &str,
+    workloads: &Arc<Workloads>,
+) -> Result<(), tonic::transport::Error> {
+    let log = &PacedLog::new(env);
+    let incoming = futures_util::stream::unfold(listener, |mut listener| async move {
+        loop {
+            match listener.next().await {
+                Ok(admitted) => return Some((io::Result::Ok(admitted), listener)),
+                Err(error) => log.warn(format!("no connection can be accepted: {error}")),
+            }
+            env.sleep(ACCEPT_PAUSE).await;
+        }
+    });
+    let api = Api {
+        name: name.to_owned(),
+        workloads: Arc::clone(workloads),
+        log: log.clone(),
+    };
+    Server::builder()
+        .http2_keepalive_interval(Some(SILENCE_MAX))
+        .http2_keepalive_timeout(Some(SILENCE_MAX))
+        .max_concurrent_streams(CALLS_MAX)
+        .add_service(AgentServer::new(api).max_decoding_message_size(REQUEST_BYTES_MAX))
+        .serve_with_incoming(incoming)
+        .await
+}
+
+impl Admission {
+    async fn admit(&self, conn: Box<dyn Conn>, address: &str) -> io::Result<Admitted> {
+        let (conn, caller) = match &self.tls {
+            None => (conn, None),
+            Some(tls) => {
+                let (_ticket, mut eviction) = self.lobby.enter(address);
+                let (conn, shown) = eviction.race(tls.accept_known(conn)).await??;
+                (conn, Some(Caller::of(&shown.unwrap_or_default())?))
+            }
+        };
+        let limiter = match &caller {
+            Some(caller) if !caller.may(Role::Admin) => &self.others,
+            _ => &self.admins,
+        };
+        let _slot = limiter
+            .admit(address)
+            .map_err(|refusal| io::Error::other(refusal.to_string()))?;
+        Ok(Admitted {
+            conn,
+            peer: Peer(caller),
+            _slot,
+        })
+    }
+}
+
+impl Connected for Admitted {
+    type ConnectInfo = Peer;
+
+    fn connect_info(&self) -> Peer {
+        self.peer.clone()
+    }
+}
+
+impl AsyncRead for Admitted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Admitted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.conn).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_shutdown(cx)
+    }
+}

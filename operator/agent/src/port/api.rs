@@ -1,0 +1,81 @@
+//! Authorizes and decodes requests.
+
+use super::Peer;
+use crate::proto::agent_server::Agent;
+use crate::proto::{ObserveRequest, ObserveResponse, PerformRequest, PerformResponse};
+use crate::record::verb_and_workload;
+use crate::workloads::Workloads;
+use redoubt_executor::Failure;
+use redoubt_security::{PacedLog, Role};
+use redoubt_workload::{Action, Token};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tonic::{Request, Response, Status};
+
+pub(super) struct Api {
+    pub(super) name: String,
+    pub(super) workloads: Arc<Workloads>,
+    pub(super) log: PacedLog,
+}
+
+#[tonic::async_trait]
+impl Agent for Api {
+    async fn observe(&self, request: Request<ObserveRequest>) -> Result<Response<ObserveResponse>, Status> {
+        self.authorize(&request, &request.get_ref().agent, Role::Reader)
+            .inspect_err(|status| self.log_failure(status))?;
+        let deployed_json = serde_json::to_string(&self.workloads.observe())
+            .map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(ObserveResponse { deployed_json }))
+    }
+
+    async fn perform(&self, request: Request<PerformRequest>) -> Result<Response<PerformResponse>, Status> {
+        let counters = self.workloads.counters();
+        self.accept(request).await.inspect_err(|status| {
+            counters.failed_actions.fetch_add(1, Ordering::Relaxed);
+            self.log_failure(status);
+        })?;
+        counters.actions.fetch_add(1, Ordering::Relaxed);
+        Ok(Response::new(PerformResponse {}))
+    }
+}
+
+impl Api {
+    async fn accept(&self, request: Request<PerformRequest>) -> Result<(), Status> {
+        self.authorize(&request, &request.get_ref().agent, Role::Admin)?;
+        let PerformRequest {
+            epoch,
+            task,
+            action_json,
+            ..
+        } = request.into_inner();
+        let action: Action = serde_json::from_str(&action_json)
+            .map_err(|error| Status::invalid_argument(format!("read the action: {error}")))?;
+        let performed = self.workloads.perform(Token { epoch, task }, &action).await;
+        performed.map_err(|failure| match failure {
+            Failure::Refused(why) => Status::failed_precondition(why),
+            Failure::Transient(why) => Status::unavailable(why),
+        })?;
+        let (verb, workload) = verb_and_workload(&action);
+        tracing::info!(epoch, task, "accepted: {verb} {workload}");
+        Ok(())
+    }
+
+    fn authorize<T>(&self, request: &Request<T>, agent: &str, needed: Role) -> Result<(), Status> {
+        match request.extensions().get() {
+            None => Err(Status::permission_denied("the caller is unknown")),
+            Some(Peer(Some(caller))) if !caller.may(needed) => Err(Status::permission_denied(format!(
+                "{caller}; the request needs the role {needed} of all journals"
+            ))),
+            Some(_) if agent != self.name => Err(Status::failed_precondition(format!(
+                "this agent is {:?}, not {agent:?}",
+                self.name
+            ))),
+            Some(_) => Ok(()),
+        }
+    }
+
+    fn log_failure(&self, status: &Status) {
+        self.log
+            .warn(format!("a request failed: {:.500}", status.message()));
+    }
+}

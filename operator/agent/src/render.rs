@@ -1,0 +1,283 @@
+//! Turns a description into command lines and a server's configuration. A container is outdated when this result changes.
+//!
+//! A rendering names the file of a secret, and never holds the password.
+
+#[cfg(test)]
+mod tests;
+
+use redoubt_workload::{Cell, Kind, Server, Settings, Workload};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+/// The server's configuration file, in the workload's directory.
+pub(crate) const SERVER_CONFIG: &str = "server.conf";
+
+/// What a rendering depends on besides the description. All paths are absolute.
+#[derive(Clone, Debug)]
+pub(crate) struct Host {
+    pub(crate) name: String,
+    pub(crate) ip: IpAddr,
+    pub(crate) dir: String,
+    pub(crate) secrets_dir: String,
+    /// A path or a name on the PATH, for every role.
+    pub(crate) programs: BTreeMap<Role, String>,
+    /// The agent's own TLS flags. Empty without TLS.
+    pub(crate) tls: Settings,
+}
+
+/// A process's job in its container. Processes start in this order, and stop in the reverse order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Role {
+    Replay,
+    Server,
+    Proxy,
+    Node,
+    Etcd,
+}
+
+impl Role {
+    /// The processes of a container, in order.
+    pub(crate) fn all_of(kind: &Kind) -> &'static [Role] {
+        match kind {
+            Kind::Cell(_) => &[Role::Replay, Role::Server, Role::Proxy],
+            Kind::Plain(_) => &[Role::Server],
+            Kind::Node(_) => &[Role::Node],
+            Kind::Etcd(_) => &[Role::Etcd],
+        }
+    }
+
+    /// Whether the process is a member of a quorum.
+    pub(crate) fn is_member(self) -> bool {
+        matches!(self, Role::Node | Role::Etcd)
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Role::Replay => "replay",
+            Role::Server => "server",
+            Role::Proxy => "proxy",
+            Role::Node => "node",
+            Role::Etcd => "etcd",
+        })
+    }
+}
+
+/// All that is needed to start a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rendering {
+    /// Where clients reach the container.
+    pub(crate) address: Option<String>,
+    /// The file that holds the server's password.
+    pub(crate) secret: Option<String>,
+    pub(crate) processes: BTreeMap<Role, Invocation>,
+}
+
+/// How one process is started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Invocation {
+    /// The program and its arguments.
+    pub(crate) command: Vec<String>,
+    /// The lines of [`SERVER_CONFIG`]. Only a server has any.
+    pub(crate) config: Vec<String>,
+}
+
+/// Renders a description that has passed [`crate::check::check`].
+pub(crate) fn render(host: &Host, workload: &Workload) -> Rendering {
+    let name = workload.name.as_str();
+    let dir = format!("{}/workloads/{name}", host.dir);
+    let data = format!("{dir}/data");
+    let mut renderer = Renderer {
+        host,
+        name,
+        dir: &dir,
+        data: &data,
+        rendering: Rendering::default(),
+    };
+    match &workload.kind {
+        Kind::Cell(cell) => renderer.cell(cell),
+        Kind::Plain(server) => renderer.plain(server),
+        Kind::Node(node) => {
+            renderer.rendering.address = Some(node.listen.clone());
+            let own = [("name", name), ("listen", &node.listen), ("dir", &data)];
+            renderer.program(Role::Node, &own, &node.settings);
+        }
+        Kind::Etcd(etcd) => {
+            renderer.program(Role::Etcd, &[("name", name), ("data-dir", &data)], &etcd.settings)
+        }
+    }
+    renderer.rendering
+}
+
+/// The content of [`SERVER_CONFIG`].
+pub(crate) fn server_config(lines: &[String], password: Option<&str>) -> String {
+    let mut text = lines.join("\n") + "\n";
+    if let Some(password) = password.map(quote) {
+        text += &format!("requirepass {password}\nmasterauth {password}\n");
+    }
+    text
+}
+
+/// Quotes an argument of redis.conf.
+fn quote(text: &str) -> String {
+    format!("\"{}\"", text.as_bytes().escape_ascii())
+}
+
+struct Renderer<'a> {
+    host: &'a Host,
+    name: &'a str,
+    dir: &'a str,
+    data: &'a str,
+    rendering: Rendering,
+}
+
+impl Renderer<'_> {
+    fn cell(&mut self, cell: &Cell) {
+        let (host, local, port) = (self.host, self.loopback(), cell.server.port);
+        let at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
+        let (listen, advertise) = (at(self.client_ip(&cell.server), 0), at(host.ip, 0));
+        let (upstream, replay, metrics, peer) = (at(local, 1), at(local, 2), at(host.ip, 3), at(host.ip, 4));
+        let own = [
+            format!("port {}", port + 1),
+            format!("bind {local}"),
+            format!("replicaof {local} {}", port + 2),
+            // The replay connects to this address to check a new base.
+            format!("replica-announce-ip {local}"),
+            "appendonly no".to_owned(),
+        ];
+        self.server(&cell.server, &own);
+
+        let secret = self.rendering.secret.clone();
+        let endpoints = cell.server.endpoints.join(",");
+        let shared = [
+            ("name", host.name.as_str()),
+            ("journal", self.name),
+            ("endpoints", &endpoints),
+        ];
+
+        let mut own = shared.to_vec();
+        own.extend([
+            ("listen", replay.as_str()),
+            ("compact-dir", self.data),
+            ("redis-server", &host.programs[&Role::Server]),
+        ]);
+        own.extend(secret.as_deref().map(|file| ("replica-password-file", file)));
+        if !cell.replay.contains_key("redis-module") {
+            own.extend(modules(&cell.server).map(|path| ("redis-module", path)));
+        }
+        self.program(Role::Replay, &own, &cell.replay);
+
+        let mut own = shared.to_vec();
+        own.extend([
+            ("listen", listen.as_str()),
+            ("advertise", &advertise),
+            ("upstream", &upstream),
+            ("replay", &replay),
+            ("metrics", &metrics),
+            ("aside-dir", self.data),
+        ]);
+        own.extend(secret.as_deref().map(|file| ("upstream-password-file", file)));
+        if !host.tls.is_empty() {
+            own.push(("peer-listen", &peer));
+        }
+        self.program(Role::Proxy, &own, &cell.proxy);
+    }
+
+    fn plain(&mut self, server: &Server) {
+        let bind = match self.client_ip(server) {
+            // The server's IPv6 sockets take no IPv4 connections.
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => "0.0.0.0 ::".to_owned(),
+            ip => ip.to_string(),
+        };
+        let own = [
+            format!("port {}", server.port),
+            format!("bind {bind}"),
+            // Nothing can listen on port 0.
+            format!("replicaof {} 0", self.loopback()),
+            format!("replica-announce-ip {}", self.host.ip),
+            "appendonly yes".to_owned(),
+        ];
+        self.server(server, &own);
+    }
+
+    fn server(&mut self, server: &Server, own: &[String]) {
+        let host = self.host;
+        // The last line wins, so the description can change only the defaults.
+        let defaults = ["repl-diskless-sync-delay 0".to_owned()];
+        let fixed = [
+            "protected-mode no".to_owned(),
+            format!("dir {}", quote(self.data)),
+        ];
+        let invocation = Invocation {
+            command: vec![
+                host.programs[&Role::Server].clone(),
+                format!("{}/{SERVER_CONFIG}", self.dir),
+            ],
+            config: [&defaults[..], &server.config, own, &fixed].concat(),
+        };
+        self.rendering.processes.insert(Role::Server, invocation);
+        self.rendering.address = Some(SocketAddr::new(host.ip, server.port).to_string());
+        self.rendering.secret = server
+            .secret
+            .as_ref()
+            .map(|name| format!("{}/{name}", host.secrets_dir));
+    }
+
+    /// Adds a program that takes flags. Redoubt's programs use the agent's TLS files, unless `settings` name others.
+    fn program(&mut self, role: Role, own: &[(&str, &str)], settings: &Settings) {
+        let tls = self.host.tls.iter();
+        let tls = tls.filter(|(key, _)| role != Role::Etcd && !settings.contains_key(*key));
+        let further = tls
+            .chain(settings)
+            .map(|(key, value)| (key.as_str(), value.as_str()));
+        let mut command = vec![self.host.programs[&role].clone()];
+        command.extend(own.iter().copied().chain(further).filter_map(|flag| match flag {
+            // Of the flags that a description can use, only this one takes no value.
+            ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
+            ("proxy-protocol", "false") => None,
+            (key, value) => Some(format!("--{key}={value}")),
+        }));
+        self.rendering.processes.insert(
+            role,
+            Invocation {
+                command,
+                config: Vec::new(),
+            },
+        );
+    }
+
+    /// The address for ports that the network must not reach. Agents that share a machine each have their own.
+    fn loopback(&self) -> IpAddr {
+        match self.host.ip {
+            IpAddr::V4(ip) if ip.is_loopback() => ip.into(),
+            _ => Ipv4Addr::LOCALHOST.into(),
+        }
+    }
+
+    /// The address of the clients' port. Virtual IPs come and go, so they need the wildcard.
+    fn client_ip(&self, server: &Server) -> IpAddr {
+        if server.addresses.is_empty() {
+            self.host.ip
+        } else if self.host.ip.is_ipv6() || server.addresses.iter().any(|address| address.ip.is_ipv6()) {
+            Ipv6Addr::UNSPECIFIED.into()
+        } else {
+            Ipv4Addr::UNSPECIFIED.into()
+        }
+    }
+}
+
+/// The modules that a server loads. Compaction needs them too.
+fn modules(server: &Server) -> impl Iterator<Item = &str> {
+    server.config.iter().filter_map(|line| {
+        let (directive, rest) = line.trim().split_once(' ')?;
+        let path = match rest.trim().strip_prefix(['"', '\'']) {
+            Some(quoted) => quoted.split(['"', '\'']).next(),
+            None => rest.split_whitespace().next(),
+        };
+        path.filter(|_| directive.eq_ignore_ascii_case("loadmodule"))
+    })
+}

@@ -1,0 +1,130 @@
+//! Starts and stops single processes, directly or as systemd units. It does not decide when.
+//!
+//! Both ways leave a pid file, so an agent also adopts the processes that were started the other way.
+
+pub(crate) mod launcher;
+mod process;
+mod systemd;
+
+pub(crate) use process::Process;
+pub(crate) use systemd::Systemd;
+
+use crate::directory::{Directory, failed, write_text};
+use crate::logs;
+use crate::render::{Invocation, Role, SERVER_CONFIG, server_config};
+use redoubt_env::Env;
+use redoubt_env::files::read_password;
+use rustix::process::Signal;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::time::Duration;
+
+pub(crate) struct Runner {
+    env: Env,
+    directory: Directory,
+    systemd: Option<Systemd>,
+    stop_timeout: Duration,
+}
+
+impl Runner {
+    pub(crate) fn new(
+        env: &Env,
+        directory: &Directory,
+        systemd: Option<Systemd>,
+        stop_timeout: Duration,
+    ) -> Runner {
+        Runner {
+            env: env.clone(),
+            directory: directory.clone(),
+            systemd,
+            stop_timeout,
+        }
+    }
+
+    /// Starts a process. The one in its pid file MUST have ended. Returns `None` if the new one has already ended too.
+    pub(crate) async fn start(
+        &self,
+        name: &str,
+        role: Role,
+        invocation: Invocation,
+        secret: Option<String>,
+    ) -> io::Result<Option<Process>> {
+        let Invocation { command, config } = invocation;
+        let workload = name.to_owned();
+        let preparing = self.directory.run(move |directory| {
+            directory.create_data(&workload)?;
+            if role != Role::Server {
+                return Ok(());
+            }
+            let read = |file| read_password(directory.files(), file).map_err(failed("read the secret", file));
+            let password = secret.as_deref().map(Path::new).map(read).transpose()?;
+            // Each start writes the file, because CONFIG REWRITE on a master removes `replicaof` from it.
+            write_text(
+                &directory.workload(&workload).join(SERVER_CONFIG),
+                &server_config(&config, password.as_deref()),
+            )
+        });
+        preparing.await?;
+        if let Some(systemd) = &self.systemd {
+            return systemd.start(&self.directory, name, role, &command).await;
+        }
+        let name = name.to_owned();
+        self.directory
+            .run(move |directory| launcher::spawn(directory, &name, role, &command))
+            .await
+    }
+
+    /// Stops a process, by force if need be, and returns once it has ended.
+    pub(crate) async fn stop(&self, name: &str, role: Role, process: Option<&Process>) -> io::Result<()> {
+        // A unit may run although the agent knows no process: the last agent may have died before it wrote the pid file.
+        if let Some(systemd) = &self.systemd {
+            systemd.stop(name, role).await?;
+        }
+        let Some(process) = process else { return Ok(()) };
+        process.signal(Signal::TERM)?;
+        process.signal(Signal::CONT)?;
+        if self
+            .env
+            .timeout(self.stop_timeout, process.ended())
+            .await
+            .is_err()
+        {
+            tracing::warn!("{role} did not end within {:?} and is killed", self.stop_timeout);
+            process.signal(Signal::KILL)?;
+            process.ended().await;
+        }
+        process.reap();
+        Ok(())
+    }
+
+    /// Cleans up after a process that ended unasked, and says why it did.
+    pub(crate) async fn explain_end(&self, name: &str, role: Role, process: Option<Process>) -> String {
+        let mut status = process.and_then(|process| process.reap());
+        if let Some(systemd) = &self.systemd {
+            status = systemd.exit_status(name, role).await;
+        }
+        let how = match status.map(|status| (status.code(), status.signal())) {
+            Some((Some(code), _)) => format!("exited with code {code}"),
+            Some((_, Some(signal))) => format!("was killed by signal {signal}"),
+            _ => "has ended".to_owned(),
+        };
+        let log = self.directory.log(name, role);
+        match self
+            .directory
+            .run(move |directory| logs::last_line(directory.files(), &log))
+            .await
+        {
+            Ok(Some(line)) => format!("{role} {how} (last log line: {line})"),
+            Ok(None) | Err(_) => format!("{role} {how}"),
+        }
+    }
+
+    /// Removes what stopped processes have left outside the agent's directory.
+    pub(crate) async fn remove(&self, name: &str, roles: &[Role]) -> io::Result<()> {
+        match &self.systemd {
+            Some(systemd) => systemd.remove(&self.directory, name, roles).await,
+            None => Ok(()),
+        }
+    }
+}

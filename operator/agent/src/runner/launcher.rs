@@ -1,0 +1,83 @@
+//! Starts a process so that it never runs without a pid file.
+//!
+//! 1. The agent starts a copy of itself, the launcher, which waits on a pipe.
+//! 2. The agent writes the launcher's pid file.
+//! 3. The agent sends a byte. The launcher executes the program, which keeps its pid and start time.
+//!
+//! If the agent dies before step 3, the pipe closes and the launcher exits. So the next agent never starts a second copy.
+
+use super::Process;
+use crate::directory::{Directory, failed};
+use crate::render::Role;
+use std::convert::Infallible;
+use std::fs::OpenOptions;
+use std::io::{self, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+
+/// The first argument that makes `redoubt-agent` a launcher.
+const LAUNCH: &str = "--launch";
+/// Variables that begin like this are meant for the agent alone.
+const OWN_VARIABLES: [&str; 3] = ["REDOUBT_", "NOTIFY_SOCKET", "WATCHDOG_"];
+
+/// The agent's part. Blocks.
+pub(super) fn spawn(
+    directory: &Directory,
+    name: &str,
+    role: Role,
+    command: &[String],
+) -> io::Result<Option<Process>> {
+    let path = directory.log(name, role);
+    let log = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&path)
+        .map_err(failed("open", &path))?;
+    let inherited = std::env::vars_os().filter(|(variable, _)| {
+        let variable = variable.to_string_lossy();
+        !OWN_VARIABLES.iter().any(|own| variable.starts_with(own))
+    });
+    let (waiting, mut release) = io::pipe()?;
+    // This path works even after an upgrade has replaced the agent's file.
+    let mut launcher = Command::new("/proc/self/exe")
+        .arg0("redoubt-agent")
+        .arg(LAUNCH)
+        .args(command)
+        .env_clear()
+        .envs(inherited)
+        .current_dir(directory.workload(name))
+        .stdin(waiting)
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .spawn()?;
+    let recorded = Process::record(launcher.id(), &directory.pid_file(name, role));
+    if matches!(recorded, Ok(Some(_))) {
+        // The write fails only if the launcher has died, which the handle reports.
+        let _ = release.write_all(b"\n");
+    } else {
+        drop(release);
+        launcher.wait()?;
+    }
+    recorded
+}
+
+/// The launcher's part. Returns `None` if this process is no launcher, and otherwise returns only after a failure.
+pub(crate) fn run_if_asked() -> Option<ExitCode> {
+    let mut args = std::env::args_os().skip(1);
+    args.next().filter(|first| first == LAUNCH)?;
+    let program = args.next()?;
+    let Err(error) = launch(Command::new(&program).args(args));
+    eprintln!("can't run {}: {error}", program.display());
+    Some(ExitCode::from(127))
+}
+
+fn launch(command: &mut Command) -> io::Result<Infallible> {
+    // In a session of its own, the process gets no signal from the agent's terminal or process group.
+    rustix::process::setsid()?;
+    // The agent needs its capabilities for virtual IPs. A server must not have them.
+    rustix::thread::clear_ambient_capability_set()?;
+    io::stdin()
+        .read_exact(&mut [0])
+        .map_err(|_| io::Error::other("the agent did not record the process"))?;
+    Err(command.stdin(Stdio::null()).exec())
+}

@@ -1,0 +1,155 @@
+//! A handle on a process that need not be the agent's child.
+//!
+//! A pid file holds `PID START-TIME BOOT-ID`. The kernel reuses pids, but not these three together. The handle is a pidfd, so its signals
+//! can't reach a later process with the same pid.
+
+use crate::directory::{failed, if_found, read_text, write_text};
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process_group, pidfd_open, pidfd_send_signal, waitid,
+};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::ExitStatus;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+/// Dropping the handle leaves the process running.
+pub(crate) struct Process {
+    pid: Pid,
+    pidfd: AsyncFd<OwnedFd>,
+    /// The line of its pid file.
+    identity: String,
+}
+
+impl Process {
+    /// The process of a pid file, if it still runs. Blocks.
+    pub(crate) fn adopt(pid_file: &Path) -> io::Result<Option<Process>> {
+        let recorded = if_found(read_text(pid_file))
+            .map_err(failed("read", pid_file))?
+            .unwrap_or_default();
+        let Some(Ok(pid)) = recorded.split(' ').next().map(str::parse) else {
+            return Ok(None);
+        };
+        Ok(Process::open(pid)?.filter(|process| process.identity == recorded))
+    }
+
+    /// Writes the pid file of a new process, if it still runs. Blocks.
+    pub(super) fn record(pid: u32, pid_file: &Path) -> io::Result<Option<Process>> {
+        let process = Process::open(pid)?;
+        if let Some(process) = &process {
+            write_text(pid_file, &process.identity)?;
+        }
+        Ok(process)
+    }
+
+    fn open(pid: u32) -> io::Result<Option<Process>> {
+        let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
+            return Ok(None);
+        };
+        // The pidfd comes first. In the other order, the pid could be reused after its start time was read.
+        let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
+            // The last two mean that the number now belongs to a thread.
+            Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => return Ok(None),
+            opened => opened?,
+        };
+        let Some(stat) = read_stat(pid)? else {
+            return Ok(None);
+        };
+        let Some(start_time) = start_time(&stat) else {
+            return Ok(None);
+        };
+        let boot = read_text(Path::new("/proc/sys/kernel/random/boot_id"))?;
+        Ok(Some(Process {
+            pid,
+            pidfd: AsyncFd::with_interest(pidfd, Interest::READABLE)?,
+            identity: format!("{pid} {start_time} {}\n", boot.trim()),
+        }))
+    }
+
+    pub(crate) fn pid(&self) -> Pid {
+        self.pid
+    }
+
+    /// Waits until all its threads have ended. Its ports and locks are free then. Cancel-safe.
+    pub(crate) async fn ended(&self) {
+        // This fails only while the runtime shuts down, which says nothing about the process.
+        if self.pidfd.readable().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
+        match pidfd_send_signal(&self.pidfd, signal) {
+            Ok(()) | Err(Errno::SRCH) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Kills the children that an ended process has left, such as a server's fork. Returns its status if the agent is its parent.
+    pub(super) fn reap(&self) -> Option<ExitStatus> {
+        let status = waitid(
+            WaitId::PidFd(self.pidfd.as_fd()),
+            WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+        );
+        // A pid is not reused while its group has members. So if a live process has this pid, the group is no longer ours.
+        if matches!(Process::open(self.pid.as_raw_pid().unsigned_abs()), Ok(None)) {
+            // The group is usually empty, which is an error.
+            let _ = kill_process_group(self.pid, Signal::KILL);
+        }
+        let status = status.ok()??;
+        let exited = status.exit_status().map(|code| code << 8);
+        exited.or(status.terminating_signal()).map(ExitStatus::from_raw)
+    }
+}
+
+fn read_stat(pid: Pid) -> io::Result<Option<String>> {
+    match read_text(Path::new(&format!("/proc/{pid}/stat"))) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(None),
+        result => if_found(result),
+    }
+}
+
+/// The start time in a line of proc_pid_stat(5), or `None` for a zombie. A zombie that still has other threads counts as running.
+fn start_time(stat: &str) -> Option<&str> {
+    // The second field is the program's name in parentheses, which may contain anything.
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let field = |number: usize| rest.split(' ').nth(number - 3);
+    let (state, threads) = (field(3)?, field(20)?);
+    field(22).filter(|_| !matches!((state, threads), ("Z" | "X", "0" | "1")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::{Command, Stdio};
+
+    #[tokio::test]
+    async fn design_1_only_the_recorded_live_process_is_adopted() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("server.pid");
+        let is_adopted = |line: &str| {
+            write_text(&file, line).unwrap();
+            Process::adopt(&file).unwrap().is_some()
+        };
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let process = Process::record(child.id(), &file).unwrap().unwrap();
+        let line = read_text(&file).unwrap();
+        let [pid, start, boot] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
+        assert!(is_adopted(&line));
+        assert!(!is_adopted(&format!("{pid} 1{start} {boot}")), "a reused pid");
+        assert!(!is_adopted(&format!("{pid} {start} 1{boot}")), "another boot");
+        for damaged in ["", "\0\0", "0 0 0", "-1 0 0"] {
+            assert!(!is_adopted(damaged), "{damaged:?}");
+        }
+        child.kill().unwrap();
+        process.ended().await;
+        assert!(!is_adopted(&line), "a zombie");
+        child.wait().unwrap();
+        assert!(!is_adopted(&line), "a reaped process");
+    }
+}

@@ -1,0 +1,194 @@
+//! Runs each process as a systemd unit: under the system's manager if the agent is root, and under its user's manager otherwise.
+//!
+//! The units live in the manager's runtime directory and never restart by themselves. The agent alone decides when a process starts.
+
+use super::Process;
+use crate::directory::{Directory, failed, if_found, read_text, write_text};
+use crate::render::Role;
+use redoubt_executor::{Command, Executor, Weight};
+use std::ffi::OsString;
+use std::fs::{Permissions, set_permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+pub(crate) struct Systemd {
+    executor: Executor,
+    agent: String,
+    /// The flag of systemctl that chooses the manager.
+    manager: &'static str,
+    units_dir: PathBuf,
+    stop_timeout: Duration,
+}
+
+impl Systemd {
+    pub(crate) fn new(executor: &Executor, agent: &str, stop_timeout: Duration) -> io::Result<Systemd> {
+        let (manager, units_dir) = if rustix::process::geteuid().is_root() {
+            ("--system", PathBuf::from("/run/systemd/system"))
+        } else {
+            let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").ok_or_else(|| {
+                io::Error::other("--runner systemd needs root, or XDG_RUNTIME_DIR to find the user's manager")
+            })?;
+            ("--user", Path::new(&runtime_dir).join("systemd/user"))
+        };
+        let socket = units_dir.with_file_name("private");
+        socket
+            .metadata()
+            .map_err(failed("find a running systemd at", &socket))?;
+        Ok(Systemd {
+            executor: executor.clone(),
+            agent: agent.to_owned(),
+            manager,
+            units_dir,
+            stop_timeout,
+        })
+    }
+
+    pub(super) async fn start(
+        &self,
+        directory: &Directory,
+        name: &str,
+        role: Role,
+        command: &[String],
+    ) -> io::Result<Option<Process>> {
+        let unit = self.unit(name, role);
+        let text = self.unit_file(directory, name, role, command);
+        let (dir, path) = (self.units_dir.clone(), self.units_dir.join(&unit));
+        let writing = directory.run(move |directory| {
+            if if_found(read_text(&path))?.as_ref() != Some(&text) {
+                directory
+                    .files()
+                    .create_dir(&dir)
+                    .map_err(failed("create", &dir))?;
+                write_text(&path, &text)?;
+            }
+            // systemd warns about a unit that is not public.
+            set_permissions(&path, Permissions::from_mode(0o644))
+        });
+        writing.await?;
+        if self.property(name, &unit, "NeedDaemonReload").await? == "yes" {
+            self.systemctl(name, &["daemon-reload"]).await?;
+        }
+        // `start` would keep a process that has no pid file, and whose command line is therefore unknown.
+        self.systemctl(name, &["restart", &unit]).await?;
+        let pid = self
+            .property(name, &unit, "MainPID")
+            .await?
+            .parse()
+            .map_err(io::Error::other)?;
+        let pid_file = directory.pid_file(name, role);
+        directory.run(move |_| Process::record(pid, &pid_file)).await
+    }
+
+    pub(super) async fn stop(&self, name: &str, role: Role) -> io::Result<()> {
+        self.if_loaded("stop", name, role).await
+    }
+
+    /// `None` if systemd does not know. It forgets a unit that has ended without a failure.
+    pub(super) async fn exit_status(&self, name: &str, role: Role) -> Option<ExitStatus> {
+        let unit = self.unit(name, role);
+        let cause = self.property(name, &unit, "ExecMainCode").await.ok()?;
+        let number: i32 = self
+            .property(name, &unit, "ExecMainStatus")
+            .await
+            .ok()?
+            .parse()
+            .ok()?;
+        // These are CLD_EXITED, CLD_KILLED and CLD_DUMPED of waitid(2).
+        match cause.as_str() {
+            "1" => Some(ExitStatus::from_raw(number << 8)),
+            "2" | "3" => Some(ExitStatus::from_raw(number)),
+            _ => None,
+        }
+    }
+
+    pub(super) async fn remove(&self, directory: &Directory, name: &str, roles: &[Role]) -> io::Result<()> {
+        for &role in roles {
+            self.if_loaded("reset-failed", name, role).await?;
+            let path = self.units_dir.join(self.unit(name, role));
+            directory
+                .run(move |directory| {
+                    if_found(directory.files().remove(&path)).map_err(failed("remove", &path))
+                })
+                .await?;
+        }
+        self.systemctl(name, &["daemon-reload"]).await.map(drop)
+    }
+
+    /// The name must not begin with `redoubt-`: the package's drop-in for such units sets their user and restarts them.
+    fn unit(&self, name: &str, role: Role) -> String {
+        format!("redoubt.{}.{name}-{role}.service", self.agent)
+    }
+
+    fn unit_file(&self, directory: &Directory, name: &str, role: Role, command: &[String]) -> String {
+        // When the host shuts down, systemd stops the units in the reverse of this order.
+        let after = match role {
+            Role::Proxy => format!(" {}", self.unit(name, Role::Server)),
+            Role::Server => format!(" {}", self.unit(name, Role::Replay)),
+            Role::Replay | Role::Node | Role::Etcd => String::new(),
+        };
+        // env(1) finds the program on the agent's PATH, and writes a failure to the log.
+        let search = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
+        let words: Vec<String> = search.iter().chain(command).map(|word| quote(word)).collect();
+        let escape = |path: PathBuf| path.to_string_lossy().replace('%', "%%");
+        format!(
+            "# redoubt-agent writes this file. Put changes in a drop-in.\n\
+             [Unit]\n\
+             Description=Redoubt workload {name}: {role}\n\
+             After=network.target{after}\n\
+             StartLimitIntervalSec=0\n\
+             \n\
+             [Service]\n\
+             ExecStart=/usr/bin/env {command}\n\
+             WorkingDirectory={dir}\n\
+             StandardOutput=append:{log}\n\
+             StandardError=inherit\n\
+             KillMode=mixed\n\
+             TimeoutStopSec={timeout}ms\n\
+             LimitNOFILE=65536\n\
+             NoNewPrivileges=yes\n",
+            command = words.join(" "),
+            dir = escape(directory.workload(name)),
+            log = escape(directory.log(name, role)),
+            // systemd takes 0 for no limit.
+            timeout = self.stop_timeout.as_millis().max(1),
+        )
+    }
+
+    /// A pattern matches only loaded units, and systemctl succeeds if it matches none.
+    async fn if_loaded(&self, verb: &str, name: &str, role: Role) -> io::Result<()> {
+        let pattern = format!("{}*", self.unit(name, role));
+        self.systemctl(name, &[verb, &pattern]).await.map(drop)
+    }
+
+    async fn property(&self, name: &str, unit: &str, property: &str) -> io::Result<String> {
+        let value = self
+            .systemctl(name, &["show", "--value", "--property", property, unit])
+            .await?;
+        Ok(value.trim().to_owned())
+    }
+
+    /// Each workload is a target of its own, so a unit that hangs uses up no other workload's share of the executor.
+    async fn systemctl(&self, name: &str, args: &[&str]) -> io::Result<String> {
+        let command = Command::new(Weight::High, name, format!("run systemctl {}", args.join(" ")))
+            .lasting(self.stop_timeout);
+        let args: Vec<OsString> = [self.manager, "--no-ask-password"]
+            .iter()
+            .chain(args)
+            .map(OsString::from)
+            .collect();
+        self.executor
+            .run_program(command, Path::new("systemctl"), &args)
+            .await
+            .map_err(io::Error::other)
+    }
+}
+
+/// Quotes a word of `ExecStart`, in which systemd expands escapes, specifiers and variables.
+fn quote(word: &str) -> String {
+    let escaped = word.as_bytes().escape_ascii().to_string();
+    format!("\"{}\"", escaped.replace('%', "%%").replace('$', "$$"))
+}

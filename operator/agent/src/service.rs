@@ -1,0 +1,112 @@
+//! Starts and stops the agent. Its workloads keep running when it stops.
+
+use crate::directory::Directory;
+use crate::flags::{Flags, RunnerKind};
+use crate::render::Host;
+use crate::runner::{Runner, Systemd, launcher};
+use crate::workloads::Workloads;
+use crate::{metrics, port, watchdog};
+use redoubt_config::{Program, Service};
+use redoubt_env::{Env, ServiceState, raise_open_files};
+use redoubt_executor::Executor;
+use redoubt_metrics::Place;
+use redoubt_security::limits::PortOptions;
+use std::error::Error;
+use std::process::ExitCode;
+use std::sync::Arc;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Runs the program `redoubt-agent` with this process's arguments.
+pub fn main() -> ExitCode {
+    if let Some(exit) = launcher::run_if_asked() {
+        return exit;
+    }
+    let (flags, source) = match redoubt_config::arguments::<Flags>(Program::Agent) {
+        Ok(given) => given,
+        Err(exit) => return exit,
+    };
+    let service = Service::start(source);
+    let host = match flags.host() {
+        Ok(host) => host,
+        Err(why) => {
+            tracing::error!("{why}");
+            return ExitCode::from(2);
+        }
+    };
+    // The workloads inherit the limit.
+    if let Err(error) = raise_open_files() {
+        tracing::warn!(%error, "the limit of open files can't be raised");
+    }
+    match block_on(run(flags, host, service)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn block_on(work: impl Future<Output = Result<(), Box<dyn Error>>>) -> Result<(), Box<dyn Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let result = runtime.block_on(work);
+    // Disk work may hang, and all of it is safe to interrupt.
+    runtime.shutdown_background();
+    result
+}
+
+async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn Error>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let env = Env::real();
+    let (reloads, _reloading) = service.reload_at_hangup(&env)?;
+    let ports = PortOptions {
+        connection_rate_max: flags.connection_rate_max,
+        reloads,
+    };
+    let executor = Executor::new(&env, &flags.executor)?;
+    let systemd = match flags.runner {
+        RunnerKind::Process => None,
+        RunnerKind::Systemd => Some(Systemd::new(&executor, &host.name, flags.stop_timeout)?),
+    };
+    let directory = Directory::open(&env, &host.dir).await?;
+    let listener = port::listen(&env, flags.listen, &flags.tls, &ports).await?;
+    let runner = Runner::new(&env, &directory, systemd, flags.stop_timeout);
+    let workloads = Arc::new(Workloads::open(&env, host, directory, runner).await?);
+
+    let is_open_to_all = flags.is_open_to_all();
+    let _metrics = match &flags.metrics {
+        None => None,
+        Some(address) => {
+            let place = Place {
+                address: address.clone(),
+                token_file: flags.metrics_token_file.clone(),
+                ports: ports.clone(),
+            };
+            let (workloads, executor) = (Arc::clone(&workloads), executor.clone());
+            let page = move || {
+                let mut page = metrics::page(&workloads, is_open_to_all);
+                executor.add_metrics(&mut page);
+                std::future::ready(page)
+            };
+            let serving = redoubt_metrics::serve(&env, place, page).await;
+            Some(serving.map_err(|error| format!("listen at {address}: {error}"))?)
+        }
+    };
+    if is_open_to_all {
+        tracing::warn!("the port has no TLS: anyone who reaches it can run code on this host");
+    }
+    let count = workloads.current().borrow().len();
+    tracing::info!(name = flags.name, address = %flags.listen, workloads = count, "listening");
+    let _watchdog = watchdog::start(&env)?;
+    env.tell_service_manager(ServiceState::Ready);
+    tokio::select! {
+        biased;
+        _ = terminate.recv() => tracing::info!("stopping at SIGTERM; the workloads keep running"),
+        _ = interrupt.recv() => tracing::info!("stopping at SIGINT; the workloads keep running"),
+        served = port::serve(&env, listener, &flags.name, &workloads) => served?,
+    }
+    env.tell_service_manager(ServiceState::Stopping);
+    Ok(())
+}

@@ -1,0 +1,32 @@
+//! Feeds systemd's watchdog from the runtime thread. An agent that hangs would keep its virtual IPs, so systemd must end it.
+
+use redoubt_env::{Env, Task};
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+/// Reports four times in each `WatchdogSec` until the task is dropped. Returns `None` if the unit has no watchdog.
+pub(crate) fn start(env: &Env) -> io::Result<Option<Task<()>>> {
+    let (Ok(socket), Ok(period)) = (std::env::var("NOTIFY_SOCKET"), std::env::var("WATCHDOG_USEC")) else {
+        return Ok(None);
+    };
+    let period = period
+        .parse()
+        .map_err(|error| io::Error::other(format!("read WATCHDOG_USEC: {error}")))?;
+    let address = match socket.strip_prefix('@') {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(socket)?,
+    };
+    let sender = UnixDatagram::unbound()?;
+    sender.set_nonblocking(true)?;
+    let clock = env.clone();
+    Ok(Some(env.spawn(async move {
+        loop {
+            if let Err(error) = sender.send_to_addr(b"WATCHDOG=1", &address) {
+                tracing::warn!(%error, "the service manager's watchdog can't be reached");
+            }
+            clock.sleep(Duration::from_micros(period) / 4).await;
+        }
+    })))
+}

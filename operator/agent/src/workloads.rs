@@ -1,0 +1,125 @@
+//! All workloads of the host.
+//!
+//! Each has its own record, write lock and supervisor, so one that is stuck delays no other. `observe` reads only memory.
+
+mod entry;
+mod supervisor;
+
+use crate::check::check;
+use crate::directory::Directory;
+use crate::metrics::Counters;
+use crate::record::{Record, verb_and_workload};
+use crate::render::Host;
+use crate::runner::Runner;
+use entry::Entry;
+use redoubt_env::{Env, Task};
+use redoubt_executor::Failure;
+use redoubt_workload::{Action, Deployed, Token, Workload, check_name};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use supervisor::Supervisor;
+use tokio::sync::watch;
+
+pub(crate) struct Workloads {
+    shared: Arc<Shared>,
+    entries: Mutex<BTreeMap<String, Supervised>>,
+}
+
+/// What all workloads use.
+struct Shared {
+    env: Env,
+    host: Host,
+    directory: Directory,
+    runner: Runner,
+    counters: Counters,
+    current: watch::Sender<Vec<Workload>>,
+}
+
+struct Supervised {
+    entry: Arc<Entry>,
+    _supervisor: Task<()>,
+}
+
+impl Workloads {
+    /// Reads the records, adopts the processes that still run, and begins to start the others.
+    pub(crate) async fn open(
+        env: &Env,
+        host: Host,
+        directory: Directory,
+        runner: Runner,
+    ) -> io::Result<Workloads> {
+        let records = directory.run(Directory::load).await?;
+        let shared = Arc::new(Shared {
+            env: env.clone(),
+            host,
+            directory,
+            runner,
+            counters: Counters::default(),
+            current: watch::Sender::default(),
+        });
+        let mut entries = BTreeMap::new();
+        for (name, record) in records {
+            let mut supervisor = Supervisor::new(&shared, &name, record);
+            supervisor.adopt().await?;
+            entries.insert(name, supervisor.spawn());
+        }
+        Ok(Workloads {
+            shared,
+            entries: Mutex::new(entries),
+        })
+    }
+
+    /// The descriptions of the workloads that are not being removed, sorted by name. A change appears once it is durable.
+    pub(crate) fn current(&self) -> watch::Receiver<Vec<Workload>> {
+        self.shared.current.subscribe()
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.shared.counters
+    }
+
+    pub(crate) fn observe(&self) -> Vec<Deployed> {
+        lock(&self.entries)
+            .values()
+            .filter_map(|supervised| supervised.entry.report())
+            .collect()
+    }
+
+    /// Returns once the action is durable and visible to `observe`.
+    pub(crate) async fn perform(&self, token: Token, action: &Action) -> Result<(), Failure> {
+        let (host, (_, name)) = (&self.shared.host, verb_and_workload(action));
+        let checked = match action {
+            Action::Apply(workload) => check(host, workload, &self.shared.current.borrow()),
+            _ => check_name(name),
+        };
+        checked.map_err(Failure::Refused)?;
+        let entry = self.entry(name);
+        let update = entry.update().await;
+        let next = update.record.after_action(&host.name, token, action)?;
+        // A new description may cure a process that keeps ending.
+        let revives = matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
+        update
+            .commit(next)
+            .await
+            .map_err(|error| Failure::Transient(error.to_string()))?;
+        if revives {
+            entry.revive();
+        }
+        Ok(())
+    }
+
+    fn entry(&self, name: &str) -> Arc<Entry> {
+        let create = || Supervisor::new(&self.shared, name, Record::default()).spawn();
+        Arc::clone(
+            &lock(&self.entries)
+                .entry(name.to_owned())
+                .or_insert_with(create)
+                .entry,
+        )
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,99 @@
+//! The state of one workload, which requests and its supervisor share. A record appears here only once it is durable.
+
+use super::{Shared, lock};
+use crate::health::Health;
+use crate::record::Record;
+use redoubt_workload::Deployed;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+pub(super) struct Entry {
+    pub(super) name: String,
+    /// Wakes the supervisor.
+    pub(super) changed: Notify,
+    shared: Arc<Shared>,
+    record: Mutex<Arc<Record>>,
+    health: Mutex<Health>,
+    /// Only this lock is held during I/O.
+    updating: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The exclusive right to replace a record.
+pub(super) struct Update {
+    pub(super) record: Arc<Record>,
+    entry: Arc<Entry>,
+    _guard: OwnedMutexGuard<()>,
+}
+
+impl Entry {
+    pub(super) fn new(shared: &Arc<Shared>, name: &str, record: Record) -> Arc<Entry> {
+        let entry = Entry {
+            name: name.to_owned(),
+            changed: Notify::new(),
+            shared: Arc::clone(shared),
+            record: Mutex::default(),
+            health: Mutex::default(),
+            updating: Arc::default(),
+        };
+        entry.publish(record);
+        Arc::new(entry)
+    }
+
+    pub(super) fn record(&self) -> Arc<Record> {
+        Arc::clone(&lock(&self.record))
+    }
+
+    pub(super) fn health(&self) -> MutexGuard<'_, Health> {
+        lock(&self.health)
+    }
+
+    pub(super) fn report(&self) -> Option<Deployed> {
+        self.health().report(&self.shared.host, &self.record())
+    }
+
+    pub(super) fn revive(&self) {
+        self.health().revive();
+        self.changed.notify_one();
+    }
+
+    pub(super) async fn update(self: &Arc<Self>) -> Update {
+        let _guard = Arc::clone(&self.updating).lock_owned().await;
+        Update {
+            record: self.record(),
+            entry: Arc::clone(self),
+            _guard,
+        }
+    }
+
+    fn publish(&self, record: Record) {
+        if record.current() != self.record().current() {
+            self.shared.current.send_modify(|all| {
+                all.retain(|workload| workload.name != self.name);
+                all.extend(record.current().cloned());
+                all.sort_by(|a, b| a.name.cmp(&b.name));
+            });
+        }
+        *lock(&self.record) = Arc::new(record);
+        self.changed.notify_one();
+    }
+}
+
+impl Update {
+    /// Stores a record and then publishes it. The writing thread does both and holds the lock, so a cancelled request can't leave the
+    /// memory behind the disk.
+    pub(super) async fn commit(self, next: Record) -> io::Result<()> {
+        if next == *self.record {
+            return Ok(());
+        }
+        let directory = self.entry.shared.directory.clone();
+        let writing = directory.run(move |directory| {
+            // Without this line the closure would capture only the fields that it uses, and not the guard.
+            let update = self;
+            directory.store(&update.entry.name, &next)?;
+            update.entry.publish(next);
+            Ok(())
+        });
+        writing.await
+    }
+}

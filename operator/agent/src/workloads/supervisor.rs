@@ -1,0 +1,224 @@
+//! Makes one workload's processes match its record. Nothing else starts or stops them.
+//!
+//! The agent may die between any two steps. So a start is recorded before it happens, and a goal is cleared only after the processes
+//! have stopped or the data is gone.
+
+use super::entry::Entry;
+use super::{Shared, Supervised};
+use crate::health::Health;
+use crate::logs;
+use crate::record::{Goal, Record};
+use crate::render::{Role, render};
+use crate::runner::Process;
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use redoubt_security::PacedLog;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tracing::Instrument;
+
+/// How often a supervisor looks at the clock, the logs and the data, and repeats a step that failed.
+const TICK: Duration = Duration::from_millis(250);
+
+pub(super) struct Supervisor {
+    shared: Arc<Shared>,
+    entry: Arc<Entry>,
+    processes: BTreeMap<Role, Process>,
+    log: PacedLog,
+}
+
+impl Supervisor {
+    pub(super) fn new(shared: &Arc<Shared>, name: &str, record: Record) -> Supervisor {
+        Supervisor {
+            shared: Arc::clone(shared),
+            entry: Entry::new(shared, name, record),
+            processes: BTreeMap::new(),
+            log: PacedLog::new(&shared.env),
+        }
+    }
+
+    /// Finds the processes and the data that an earlier agent has left.
+    pub(super) async fn adopt(&mut self) -> io::Result<()> {
+        for &role in self.entry.record().roles() {
+            let pid_file = self.shared.directory.pid_file(&self.entry.name, role);
+            if let Some(process) = self
+                .shared
+                .directory
+                .run(move |_| Process::adopt(&pid_file))
+                .await?
+            {
+                tracing::info!(workload = self.entry.name, pid = %process.pid(), "adopted {role}");
+                self.watch(role, process);
+            }
+        }
+        self.tend_files().await;
+        Ok(())
+    }
+
+    pub(super) fn spawn(self) -> Supervised {
+        let (env, entry) = (self.shared.env.clone(), Arc::clone(&self.entry));
+        let span = tracing::error_span!("workload", name = entry.name);
+        Supervised {
+            entry,
+            _supervisor: env.spawn(self.run().instrument(span)),
+        }
+    }
+
+    async fn run(mut self) {
+        loop {
+            let obstacle = self.step().await.err().map(|error| error.to_string());
+            if let Some(obstacle) = &obstacle {
+                self.log
+                    .warn(format!("a step failed and will be repeated: {obstacle}"));
+            }
+            self.entry.health().obstacle = obstacle;
+            let exists = self.entry.record().workload.is_some();
+            tokio::select! {
+                biased;
+                _ = self.next_end() => {}
+                () = self.entry.changed.notified() => {}
+                () = self.shared.env.sleep(TICK), if exists => {}
+            }
+        }
+    }
+
+    async fn step(&mut self) -> io::Result<()> {
+        self.tend_files().await;
+        while let Some(role) = self.next_end().now_or_never() {
+            let process = self.processes.remove(&role);
+            let why = self
+                .shared
+                .runner
+                .explain_end(&self.entry.name, role, process)
+                .await;
+            self.report_end(role, why);
+        }
+        let record = self.entry.record();
+        if record.goal != Goal::Run {
+            self.stop(record.roles()).await?;
+        }
+        if record.goal == Goal::Remove {
+            return self.remove(&record).await;
+        }
+        let now = self.shared.env.now();
+        let mut due = record.roles().to_vec();
+        due.retain(|&role| self.entry.health().is_due(role, now));
+        if due.is_empty() {
+            return Ok(());
+        }
+        self.start(&due).await
+    }
+
+    /// Starts the processes that are due. If none runs, it starts all as a new incarnation.
+    async fn start(&mut self, mut due: &[Role]) -> io::Result<()> {
+        let update = self.entry.update().await;
+        let Some(workload) = update.record.current() else {
+            return Ok(());
+        };
+        let wanted = render(&self.shared.host, workload);
+        let mut next = Record::clone(&update.record);
+        if self.processes.is_empty() {
+            due = next.roles();
+            next.start_whole(wanted, format!("{:016x}", self.shared.env.random_nonzero()));
+        } else {
+            next.start_part(wanted, due);
+        }
+        due.iter().for_each(|&role| self.entry.health().forget(role));
+        let mut rendering = next.started.clone().unwrap_or_default();
+        update.commit(next).await?;
+
+        rendering.processes.retain(|role, _| due.contains(role));
+        for (role, invocation) in rendering.processes {
+            let (runner, name) = (&self.shared.runner, &self.entry.name);
+            match runner
+                .start(name, role, invocation, rendering.secret.clone())
+                .await
+            {
+                Ok(Some(process)) => {
+                    tracing::info!(pid = %process.pid(), "started {role}");
+                    self.watch(role, process);
+                }
+                Ok(None) => self.report_end(role, runner.explain_end(name, role, None).await),
+                Err(error) => self.report_end(role, format!("{role} can't start: {error}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// The proxy stops first, because it needs its server to answer its last clients.
+    async fn stop(&mut self, roles: &[Role]) -> io::Result<()> {
+        for &role in roles.iter().rev() {
+            self.shared
+                .runner
+                .stop(&self.entry.name, role, self.processes.get(&role))
+                .await?;
+            if self.processes.remove(&role).is_some() {
+                tracing::info!("stopped {role}");
+            }
+            self.entry.health().forget(role);
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, record: &Record) -> io::Result<()> {
+        let (name, is_member) = (self.entry.name.clone(), record.is_member());
+        self.shared.runner.remove(&name, record.roles()).await?;
+        let clearing = self.shared.directory.run(move |directory| {
+            if is_member {
+                directory.move_aside(&name)
+            } else {
+                directory.delete(&name)
+            }
+        });
+        clearing.await?;
+        *self.entry.health() = Health::default();
+        let update = self.entry.update().await;
+        let next = update.record.after_removal();
+        update.commit(next).await?;
+        tracing::info!("removed");
+        Ok(())
+    }
+
+    /// Looks for a member's data, and rotates the logs.
+    async fn tend_files(&self) {
+        let entry = Arc::clone(&self.entry);
+        let tending = self.shared.directory.run(move |directory| {
+            let (name, record) = (&entry.name, entry.record());
+            let has_data = record.roles().iter().any(|&role| directory.has_data(name, role));
+            entry.health().has_data = has_data;
+            record
+                .roles()
+                .iter()
+                .try_for_each(|&role| logs::rotate(directory.files(), &directory.log(name, role)))
+        });
+        if let Err(error) = tending.await {
+            self.log.warn(format!("a log can't be rotated: {error}"));
+        }
+    }
+
+    fn watch(&mut self, role: Role, process: Process) {
+        self.processes.insert(role, process);
+        self.entry.health().started(role, self.shared.env.now());
+    }
+
+    fn report_end(&self, role: Role, why: String) {
+        tracing::warn!("{why}");
+        self.shared
+            .counters
+            .process_failures
+            .fetch_add(1, Ordering::Relaxed);
+        self.entry.health().ended(role, why, self.shared.env.now());
+    }
+
+    /// Waits until a process has ended. Cancel-safe.
+    async fn next_end(&self) -> Role {
+        let mut ends = vec![std::future::pending().boxed()];
+        for (&role, process) in &self.processes {
+            ends.push(process.ended().map(move |()| role).boxed());
+        }
+        select_all(ends).await.0
+    }
+}

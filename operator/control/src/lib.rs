@@ -1,1 +1,31 @@
-#![allow(unused, missing_docs)] // SKELETON
+//! The operator: it makes instances and quorums match their declaration.
+//!
+//! ```text
+//! declaration ─┐
+//! record ──────┼─▶ plan ─▶ ledger ─▶ perform ─▶ ledger
+//! observe ─────┘   (pure)  (task)               (event)
+//! ```
+//!
+//! No acknowledged write of a cell depends on the operator: the journal alone decides which cell may serve.
+
+mod context;
+mod program;
+mod service;
+
+mod declaration;
+mod observe;
+mod record;
+
+mod plan;
+mod task;
+
+mod ledger;
+mod perform;
+mod quorum;
+mod reconcile;
+mod server;
+
+mod metrics;
+mod report;
+
+pub use program::main;

@@ -1,2 +1,5 @@
-#![allow(unused, missing_docs)] // SKELETON
-fn main() {}
+//! The program `redoubt-operator`.
+
+fn main() -> std::process::ExitCode {
+    redoubt_operator::main()
+}

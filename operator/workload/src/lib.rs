@@ -3,9 +3,11 @@
 //! This crate knows neither how a site runs a workload nor why the operator wants one.
 
 mod fleet;
+mod poller;
 mod site;
 mod spec;
 
 pub use fleet::{Fleet, Sight, Sights};
+pub use poller::{ANSWER_LIFE, Poller};
 pub use site::{Action, Container, Deployed, Site, Status, Token};
 pub use spec::{Address, Cell, Etcd, Kind, Node, Server, Settings, Workload, check_name, master_key};

@@ -1,0 +1,164 @@
+//! What all parts of one operator process share.
+
+use crate::declaration::{self, Access, Declaration};
+use crate::metrics::Metrics;
+use crate::program::Flags;
+use redoubt_agent::Agents;
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
+use redoubt_env::files::Files;
+use redoubt_executor::{Executor, Failure};
+use redoubt_kubernetes::KubernetesSite;
+use redoubt_members::{Quorum, Service};
+use redoubt_security::Reloads;
+use redoubt_types::JournalName;
+use redoubt_workload::{Fleet, Site};
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::{oneshot, watch};
+
+pub(crate) struct Context {
+    pub(crate) env: Env,
+    pub(crate) flags: Flags,
+    pub(crate) executor: Executor,
+    pub(crate) fleet: Fleet,
+    pub(crate) metrics: Metrics,
+    agents: Agents,
+    declaration: watch::Sender<Arc<Declaration>>,
+    endpoints: watch::Sender<Vec<String>>,
+}
+
+impl Context {
+    /// Reads the declaration, and begins to poll its sites.
+    pub(crate) fn new(env: &Env, flags: Flags, reloads: &Reloads) -> Result<Arc<Context>, Box<dyn Error>> {
+        let declaration = Arc::new(declaration::read(&flags.declaration)?);
+        if flags.members.is_none() && flags.endpoints.is_empty() {
+            return Err("name the journal nodes, with --members FILE or --endpoints".into());
+        }
+        let env = flags.tls.reloadable_towards_nodes(env, reloads)?;
+        let executor = Executor::new(&env, &flags.executor)?;
+        let context = Context {
+            fleet: Fleet::new(&env),
+            metrics: Metrics::default(),
+            agents: Agents::new(&env, &executor, &flags.tls, reloads)?,
+            declaration: watch::Sender::new(Arc::clone(&declaration)),
+            endpoints: watch::Sender::default(),
+            env,
+            flags,
+            executor,
+        };
+        context.set_endpoints(context.flags.endpoints.clone());
+        for (name, site) in &declaration.sites {
+            context.add_site(name, &site.access);
+        }
+        Ok(Arc::new(context))
+    }
+
+    pub(crate) fn declaration(&self) -> Arc<Declaration> {
+        Arc::clone(&self.declaration.borrow())
+    }
+
+    /// Replaces the declaration, and with it the fleet's sites.
+    pub(crate) fn declare(&self, new: Declaration) {
+        let old = self.declaration();
+        for name in old.sites.keys().filter(|name| !new.sites.contains_key(*name)) {
+            self.fleet.remove(name);
+        }
+        for (name, site) in &new.sites {
+            if old.sites.get(name).is_none_or(|old| old.access != site.access) {
+                self.add_site(name, &site.access);
+            }
+        }
+        self.declaration.send_replace(Arc::new(new));
+    }
+
+    fn add_site(&self, name: &str, access: &Access) {
+        let site: Arc<dyn Site> = match access {
+            Access::Agent(address) => Arc::new(self.agents.site(name, address)),
+            Access::Kubernetes(config) => {
+                Arc::new(KubernetesSite::new(&self.env, &self.executor, name, config))
+            }
+        };
+        self.fleet.insert(name, site);
+    }
+
+    /// The quorums that have a members file.
+    pub(crate) fn quorums(&self) -> Vec<(Service, Quorum)> {
+        let files = [
+            (Service::Journal, &self.flags.members),
+            (Service::Etcd, &self.flags.etcd_members),
+        ];
+        let quorum = |service, file| {
+            Quorum::new(
+                &self.env,
+                &self.executor,
+                &self.fleet,
+                &self.flags.tls,
+                service,
+                file,
+            )
+        };
+        files
+            .into_iter()
+            .filter_map(|(service, file)| Some((service, quorum(service, file.as_deref()?))))
+            .collect()
+    }
+
+    /// The journal nodes.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.endpoints.borrow().clone()
+    }
+
+    /// Sorts them, so that operators whose lists differ only in order don't restart each other's cells.
+    pub(crate) fn set_endpoints(&self, mut endpoints: Vec<String>) {
+        endpoints.retain(|endpoint| !endpoint.is_empty());
+        endpoints.sort();
+        if !endpoints.is_empty() {
+            self.endpoints
+                .send_if_modified(|known| std::mem::replace(known, endpoints) != *known);
+        }
+    }
+
+    pub(crate) fn watch_endpoints(&self) -> watch::Receiver<Vec<String>> {
+        self.endpoints.subscribe()
+    }
+
+    pub(crate) fn client(&self, journal: &str) -> Result<Client, Failure> {
+        self.client_at(journal, self.endpoints())
+    }
+
+    pub(crate) fn client_at(&self, journal: &str, endpoints: Vec<String>) -> Result<Client, Failure> {
+        if endpoints.is_empty() {
+            return Err(Failure::Transient("no journal node is known yet".to_owned()));
+        }
+        let journal = JournalName::parse(journal).map_err(|error| Failure::Refused(error.to_string()))?;
+        Ok(Client::new(
+            self.env.clone(),
+            ClientConfig {
+                endpoints,
+                journal,
+                cluster: None,
+            },
+        ))
+    }
+
+    /// Works on a file off the runtime thread.
+    pub(crate) async fn on_disk<T: Send + 'static>(
+        &self,
+        path: PathBuf,
+        work: impl FnOnce(&dyn Files, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (sender, result) = oneshot::channel();
+        let (files, shown) = (Arc::clone(self.env.files()), path.display().to_string());
+        let worked = async {
+            self.env
+                .spawn_thread("disk", move || drop(sender.send(work(files.as_ref(), &path))))?;
+            result.await.map_err(io::Error::other)?
+        };
+        worked
+            .await
+            .map_err(|error| Failure::Refused(format!("{shown}: {error}")))
+    }
+}

@@ -1,0 +1,143 @@
+//! What the user asks for: clusters, rules and instances.
+
+mod parse;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use parse::parse;
+
+use redoubt_env::Env;
+use redoubt_env::files::read_through;
+use redoubt_kubernetes::KubernetesConfig;
+use redoubt_workload::{Cell, Kind, Server, Settings, Workload};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const FILE_BYTES_MAX: usize = 4 << 20;
+const READ_EVERY: Duration = Duration::from_millis(250);
+
+/// A checked declaration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Declaration {
+    pub(crate) patience: Patience,
+    pub(crate) sites: BTreeMap<String, DeclaredSite>,
+    pub(crate) instances: BTreeMap<String, Instance>,
+}
+
+/// How long a condition must last before the operator acts on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Patience {
+    pub(crate) down: Duration,
+    pub(crate) hung: Duration,
+    pub(crate) failback: Duration,
+    pub(crate) replace: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeclaredSite {
+    pub(crate) cluster: String,
+    pub(crate) access: Access,
+    /// Its containers are to move to other hosts.
+    pub(crate) drained: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// The address of a host's agent.
+    Agent(String),
+    Kubernetes(Box<KubernetesConfig>),
+}
+
+/// An instance with its rule applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Instance {
+    pub(crate) name: String,
+    /// The cluster where the master belongs.
+    pub(crate) home: String,
+    /// The number of containers in each cluster.
+    pub(crate) containers: BTreeMap<String, u32>,
+    pub(crate) journal: bool,
+    /// Without endpoints.
+    pub(crate) server: Server,
+    pub(crate) proxy: Settings,
+    pub(crate) replay: Settings,
+    /// Never stored: only the file can ask for a deletion.
+    #[serde(skip)]
+    pub(crate) delete: bool,
+}
+
+impl Instance {
+    /// The request for one site.
+    pub(crate) fn workload(&self, containers: u32, endpoints: &[String]) -> Workload {
+        let mut server = Server {
+            endpoints: endpoints.to_vec(),
+            ..self.server.clone()
+        };
+        let kind = if self.journal {
+            Kind::Cell(Cell {
+                server,
+                proxy: self.proxy.clone(),
+                replay: self.replay.clone(),
+            })
+        } else {
+            // Replicas vouch for a master that the operator can't reach, so they must hear from an idle one too.
+            server.config.push("repl-ping-replica-period 1".to_owned());
+            Kind::Plain(server)
+        };
+        Workload {
+            name: self.name.clone(),
+            containers,
+            kind,
+        }
+    }
+
+    /// The key that differs from `earlier` and can't change while the instance runs.
+    pub(crate) fn fixed_key_changed(&self, earlier: &Instance) -> Option<&'static str> {
+        let keys = [
+            ("journal", self.journal != earlier.journal),
+            ("port", self.server.port != earlier.server.port),
+            (
+                "secret",
+                !self.journal && self.server.secret != earlier.server.secret,
+            ),
+        ];
+        keys.into_iter().find_map(|(key, changed)| changed.then_some(key))
+    }
+}
+
+pub(crate) fn read(path: &Path) -> Result<Declaration, String> {
+    parse_file(path, &read_bytes(path))
+}
+
+/// Sends the declaration whenever the file has changed and then read the same twice, so that it is not caught half written.
+pub(crate) fn watch(env: &Env, path: PathBuf) -> io::Result<mpsc::Receiver<Result<Declaration, String>>> {
+    let (sender, changes) = mpsc::channel(1);
+    let clock = env.clone();
+    env.spawn_thread("declaration", move || {
+        let (mut sent, mut previous) = (None, None);
+        while !sender.is_closed() {
+            let current = read_bytes(&path);
+            if previous.as_ref() == Some(&current) && sent != previous {
+                // An error means that the receiver is gone, which ends the loop.
+                let _ = sender.blocking_send(parse_file(&path, &current));
+                sent = previous;
+            }
+            previous = Some(current);
+            clock.block(READ_EVERY);
+        }
+    })?;
+    Ok(changes)
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
+    read_through(path, FILE_BYTES_MAX).map_err(|error| error.to_string())
+}
+
+fn parse_file(path: &Path, bytes: &Result<Vec<u8>, String>) -> Result<Declaration, String> {
+    let parsed = bytes.as_deref().map_err(String::clone).and_then(parse);
+    parsed.map_err(|why| format!("{}: {why}", path.display()))
+}

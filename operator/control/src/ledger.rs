@@ -1,0 +1,220 @@
+//! The operator's keys in the store. The values are JSON, except for the master's name.
+//!
+//! | key | value |
+//! |---|---|
+//! | `instance/NAME` | the [`Record`] |
+//! | `master/NAME` | the master's container, which agents read |
+//! | `task/NUMBER` | an [`OpenTask`]. It is committed before the task does anything |
+//! | `event/NUMBER` | an [`Event`]. It replaces the task in one transaction, so each task has exactly one |
+
+use crate::context::Context;
+use crate::record::Record;
+use crate::task::Task;
+use redoubt_store::{Entries, Lease};
+use redoubt_workload::{Token, master_key};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+pub(crate) const RECORDS: &str = "instance/";
+pub(crate) const TASKS: &str = "task/";
+pub(crate) const EVENTS: &str = "event/";
+const EVENTS_MAX: usize = 1000;
+
+type Changes = Vec<(String, Option<String>)>;
+
+/// What a task is, for people.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Heading {
+    /// The task's number.
+    pub(crate) task: u64,
+    /// The instance or quorum.
+    pub(crate) subject: String,
+    pub(crate) kind: String,
+    pub(crate) what: String,
+    pub(crate) why: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenTask {
+    pub(crate) heading: Heading,
+    /// `None` for a quorum's step, which is planned anew after an interruption.
+    pub(crate) work: Option<Task>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Event {
+    #[serde(flatten)]
+    pub(crate) heading: Heading,
+    /// When the task ended, in RFC 3339.
+    pub(crate) at: String,
+    /// The operator that ended it.
+    pub(crate) operator: String,
+    pub(crate) result: Verdict,
+    pub(crate) outcome: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Verdict {
+    Done,
+    Failed,
+    Cancelled,
+}
+
+impl Verdict {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Verdict::Done => "done",
+            Verdict::Failed => "failed",
+            Verdict::Cancelled => "cancelled",
+        }
+    }
+}
+
+/// The acting operator's access to the store. After any error it must stop acting.
+pub(crate) struct Ledger {
+    context: Arc<Context>,
+    pub(crate) lease: Lease,
+    next_task: AtomicU64,
+}
+
+impl Ledger {
+    pub(crate) fn new(context: &Arc<Context>, lease: Lease) -> Ledger {
+        let last = |prefix| {
+            lease
+                .entries(prefix)
+                .keys()
+                .next_back()?
+                .strip_prefix(prefix)?
+                .parse::<u64>()
+                .ok()
+        };
+        let next_task = last(TASKS).max(last(EVENTS)).unwrap_or(0) + 1;
+        Ledger {
+            context: Arc::clone(context),
+            lease,
+            next_task: next_task.into(),
+        }
+    }
+
+    pub(crate) fn record(&self, name: &str) -> Result<Option<Record>, String> {
+        let key = format!("{RECORDS}{name}");
+        self.lease
+            .entries(&key)
+            .get(&key)
+            .map(|value| decode(&key, value))
+            .transpose()
+    }
+
+    pub(crate) fn open_tasks(&self, subject: &str) -> Result<Vec<OpenTask>, String> {
+        let mut tasks: Vec<OpenTask> = decode_all(&self.lease.entries(TASKS), TASKS)?;
+        tasks.retain(|task| task.heading.subject == subject);
+        Ok(tasks)
+    }
+
+    pub(crate) fn heading(&self, subject: &str, kind: &str, what: String, why: String) -> Heading {
+        Heading {
+            task: self.next_task.fetch_add(1, Ordering::Relaxed),
+            subject: subject.to_owned(),
+            kind: kind.to_owned(),
+            what,
+            why,
+        }
+    }
+
+    pub(crate) fn token(&self, heading: &Heading) -> Token {
+        Token {
+            epoch: self.lease.epoch(),
+            task: heading.task,
+        }
+    }
+
+    /// Records a task together with `changes`.
+    pub(crate) async fn begin(&self, open: &OpenTask, mut changes: Changes) -> Result<(), String> {
+        let Heading {
+            task,
+            subject,
+            what,
+            why,
+            ..
+        } = &open.heading;
+        changes.push((numbered(TASKS, *task), Some(encode(open)?)));
+        self.commit(changes).await?;
+        tracing::info!(task, "{subject}: {what} ({why})");
+        Ok(())
+    }
+
+    /// Turns a task into its event, together with `changes`.
+    pub(crate) async fn finish(
+        &self,
+        heading: Heading,
+        (result, outcome): (Verdict, String),
+        mut changes: Changes,
+    ) -> Result<(), String> {
+        let task = heading.task;
+        let line = format!(
+            "{}: {}: {}: {outcome}",
+            heading.subject,
+            heading.what,
+            result.name()
+        );
+        let now = UNIX_EPOCH + Duration::from_millis(self.context.env.wall().ms());
+        let event = Event {
+            heading,
+            at: humantime::format_rfc3339_millis(now).to_string(),
+            operator: self.context.flags.name.clone(),
+            result,
+            outcome,
+        };
+        let expired = self.lease.entries(EVENTS).into_keys().rev().skip(EVENTS_MAX - 1);
+        changes.extend(expired.map(|key| (key, None)));
+        changes.push((numbered(TASKS, task), None));
+        changes.push((numbered(EVENTS, task), Some(encode(&event)?)));
+        self.commit(changes).await?;
+        self.context.metrics.count(result);
+        match result {
+            Verdict::Failed => tracing::warn!(task, "{line}"),
+            _ => tracing::info!(task, "{line}"),
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn commit(&self, changes: Changes) -> Result<(), String> {
+        self.lease
+            .commit(changes)
+            .await
+            .map_err(|error| error.to_string())
+    }
+}
+
+/// The changes that store an instance's record, or delete it.
+pub(crate) fn put_record(name: &str, record: Option<&Record>) -> Result<Changes, String> {
+    let master = record.and_then(|record| Some(record.master.as_ref()?.container.clone()));
+    Ok(vec![
+        (format!("{RECORDS}{name}"), record.map(encode).transpose()?),
+        (master_key(name), master),
+    ])
+}
+
+/// The values under `prefix`, in the order of their keys.
+pub(crate) fn decode_all<T: DeserializeOwned>(entries: &Entries, prefix: &str) -> Result<Vec<T>, String> {
+    let under = entries.iter().filter(|(key, _)| key.starts_with(prefix));
+    under.map(|(key, value)| decode(key, value)).collect()
+}
+
+fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, String> {
+    serde_json::from_str(value).map_err(|error| {
+        format!("can't read {key} in the store, which a later version may have written: {error}")
+    })
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Result<String, String> {
+    serde_json::to_string(value).map_err(|error| format!("can't write JSON: {error}"))
+}
+
+fn numbered(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:012}")
+}

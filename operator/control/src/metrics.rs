@@ -1,0 +1,139 @@
+//! Tells monitoring and the log how far things are from their declaration.
+
+use crate::context::Context;
+use crate::ledger::Verdict;
+use crate::service::Acting;
+use redoubt_env::Task;
+use redoubt_metrics::{Page, Place};
+use redoubt_security::Reloads;
+use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Shorter waits are part of every change.
+const LOG_AFTER: Duration = Duration::from_secs(3);
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Default)]
+pub(crate) struct Metrics(watch::Sender<Counts>);
+
+#[derive(Default)]
+struct Counts {
+    settled: BTreeMap<String, bool>,
+    is_refused: bool,
+    tasks: u64,
+    failed_tasks: u64,
+}
+
+impl Metrics {
+    pub(crate) fn count(&self, result: Verdict) {
+        self.0.send_modify(|counts| {
+            counts.tasks += 1;
+            counts.failed_tasks += u64::from(result == Verdict::Failed);
+        });
+    }
+
+    pub(crate) fn set_refused(&self, is_refused: bool) {
+        self.0.send_modify(|counts| counts.is_refused = is_refused);
+    }
+
+    pub(crate) fn standing(&self, subject: &str) -> Standing {
+        Standing {
+            metrics: self.clone(),
+            subject: subject.to_owned(),
+            log: WaitLog::default(),
+        }
+    }
+}
+
+/// The gauge of one instance or quorum. It disappears with this value.
+pub(crate) struct Standing {
+    metrics: Metrics,
+    subject: String,
+    log: WaitLog,
+}
+
+impl Standing {
+    pub(crate) fn update(&mut self, now: BootTime, is_settled: bool, waits: &[String]) {
+        self.metrics.0.send_modify(|counts| {
+            counts.settled.insert(self.subject.clone(), is_settled);
+        });
+        self.log.note(now, &self.subject, waits);
+    }
+}
+
+impl Drop for Standing {
+    fn drop(&mut self) {
+        self.metrics.0.send_modify(|counts| {
+            counts.settled.remove(&self.subject);
+        });
+    }
+}
+
+/// Logs a wait that lasts: soon after its reasons change, and otherwise once a minute.
+#[derive(Default)]
+pub(crate) struct WaitLog {
+    since: Option<BootTime>,
+    logged: Vec<String>,
+}
+
+impl WaitLog {
+    pub(crate) fn note(&mut self, now: BootTime, subject: &str, waits: &[String]) {
+        let pause = if self.logged == waits {
+            LOG_AGAIN_AFTER
+        } else {
+            LOG_AFTER
+        };
+        if waits.is_empty() {
+            *self = WaitLog::default();
+        } else if now.since(*self.since.get_or_insert(now)) >= pause {
+            tracing::warn!("{subject}: {}", waits.join("; "));
+            (self.since, self.logged) = (Some(now), waits.to_vec());
+        }
+    }
+}
+
+pub(crate) async fn serve(
+    context: &Arc<Context>,
+    acting: &Acting,
+    reloads: Reloads,
+) -> io::Result<Option<Task<()>>> {
+    let Some(address) = context.flags.metrics.clone() else {
+        return Ok(None);
+    };
+    let place = Place {
+        address,
+        token_file: context.flags.metrics_token_file.clone(),
+        ports: PortOptions {
+            connection_rate_max: CONNECTION_RATE_MAX,
+            reloads,
+        },
+    };
+    let (shared, acting) = (Arc::clone(context), acting.clone());
+    let page = move || std::future::ready(page(&shared, acting.borrow().is_some()));
+    redoubt_metrics::serve(&context.env, place, page).await.map(Some)
+}
+
+fn page(context: &Context, is_acting: bool) -> Page {
+    let counts = context.metrics.0.borrow();
+    let mut page = Page::of("redoubt_operator");
+    page.gauge("acting", "Whether this operator holds the lease", is_acting);
+    page.gauge(
+        "declaration_refused",
+        "Whether the declaration's file has an error",
+        counts.is_refused,
+    );
+    let settled = counts
+        .settled
+        .iter()
+        .map(|(subject, is)| (vec![("subject", subject.clone())], (*is).into()));
+    page.gauges("settled", "Whether an instance or quorum is as declared", settled);
+    page.counter("tasks", "Tasks that this operator has ended", counts.tasks);
+    page.counter("failed_tasks", "Tasks that have failed", counts.failed_tasks);
+    context.executor.add_metrics(&mut page);
+    page
+}

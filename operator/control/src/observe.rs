@@ -1,0 +1,168 @@
+//! What the operator sees of one instance. These types are the planner's only view of the world.
+
+mod journal;
+mod observer;
+
+pub(crate) use journal::serving;
+pub(crate) use observer::Observer;
+
+use crate::record::{JournalEnd, Record};
+use redoubt_workload::{Container, Deployed, Status};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Observed {
+    /// Every declared site.
+    pub(crate) sites: BTreeMap<String, SeenSite>,
+    /// The containers, including the last known ones of silent sites.
+    pub(crate) containers: Vec<Seen>,
+    pub(crate) journal: Journal,
+    /// The journal nodes.
+    pub(crate) endpoints: Vec<String>,
+    /// How long this operator has watched the instance.
+    pub(crate) watched: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SeenSite {
+    pub(crate) state: SiteState,
+    /// How long it has been silent, or has answered.
+    pub(crate) lasted: Duration,
+    /// How many other instances it runs.
+    pub(crate) load: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SiteState {
+    Silent(String),
+    /// It has nothing of this instance.
+    Empty,
+    Has(Box<Deployed>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Journal {
+    /// The instance has plain servers.
+    Unused,
+    Unavailable(String),
+    Missing,
+    Found {
+        /// The cell that serves with a valid lease.
+        writer: Option<String>,
+        end: JournalEnd,
+    },
+}
+
+/// One container.
+#[derive(Clone, Debug)]
+pub(crate) struct Seen {
+    pub(crate) site: String,
+    pub(crate) container: Container,
+    /// Whether `container` is the site's current report.
+    pub(crate) is_reported: bool,
+    pub(crate) role: Role,
+    /// How long role, status and incarnation have been the same.
+    pub(crate) lasted: Duration,
+    /// What a plain server says.
+    pub(crate) probe: Option<Probe>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Master,
+    /// It follows the master, and could take over.
+    Replica {
+        offset: u64,
+    },
+    /// It can't take over, and nothing shows that it hangs.
+    Unready(String),
+    /// It gives no sign of life.
+    Silent(String),
+}
+
+/// The state of a plain server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Probe {
+    pub(crate) run_id: String,
+    /// The address of its master. `None` if it is a master.
+    pub(crate) follows: Option<String>,
+    /// Whether it is in sync and has just heard from that master.
+    pub(crate) hears_master: bool,
+    pub(crate) offset: u64,
+    pub(crate) keys: u64,
+    /// While it loads a dataset, its offset and keys mean nothing.
+    pub(crate) is_loading: bool,
+}
+
+impl Probe {
+    /// Its role, given the address of the instance's master.
+    pub(crate) fn role(&self, master: Option<&str>) -> Role {
+        match self.follows.as_deref() {
+            None => Role::Master,
+            _ if self.is_loading => Role::Unready("it is loading its data".to_owned()),
+            other if other != master => Role::Unready("it does not follow the master".to_owned()),
+            _ if self.hears_master => Role::Replica { offset: self.offset },
+            _ => Role::Unready("it is not in sync with the master".to_owned()),
+        }
+    }
+}
+
+impl Observed {
+    pub(crate) fn container(&self, name: &str) -> Option<&Seen> {
+        self.containers.iter().find(|seen| seen.name() == name)
+    }
+
+    /// The record's master, if it serves.
+    pub(crate) fn master(&self, record: &Record) -> Option<&Seen> {
+        let master = record.master.as_ref()?;
+        let seen = self.container(&master.container)?;
+        (seen.role == Role::Master && seen.run_id() == master.run_id.as_ref()).then_some(seen)
+    }
+
+    /// Whether this container is a master, and no other is seen to be.
+    pub(crate) fn serves_alone(&self, name: &str) -> bool {
+        let masters = self.containers.iter().filter(|seen| seen.role == Role::Master);
+        masters.map(Seen::name).eq([name])
+    }
+}
+
+impl SeenSite {
+    pub(crate) fn is_silent(&self) -> bool {
+        matches!(self.state, SiteState::Silent(_))
+    }
+
+    pub(crate) fn deployed(&self) -> Option<&Deployed> {
+        match &self.state {
+            SiteState::Has(deployed) => Some(deployed),
+            _ => None,
+        }
+    }
+}
+
+impl Seen {
+    pub(crate) fn name(&self) -> &str {
+        &self.container.name
+    }
+
+    pub(crate) fn run_id(&self) -> Option<&String> {
+        self.probe.as_ref().map(|probe| &probe.run_id)
+    }
+
+    /// What a plain server says, once it has loaded its data.
+    pub(crate) fn loaded(&self) -> Option<&Probe> {
+        self.probe.as_ref().filter(|probe| !probe.is_loading)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.is_reported && self.container.status == Status::Running
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_reported && matches!(self.container.status, Status::Ended(_))
+    }
+
+    pub(crate) fn is_replica(&self) -> bool {
+        matches!(self.role, Role::Replica { .. })
+    }
+}

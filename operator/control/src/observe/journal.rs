@@ -1,0 +1,129 @@
+//! What a journal's leader knows of the cells.
+
+use super::{Journal, Role};
+use crate::context::Context;
+use crate::record::JournalEnd;
+use redoubt_client::{Client, ClientError, NodeStatus, Reason, Writer};
+use redoubt_executor::Failure;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
+/// Cells and replays report at least once a second.
+const REPORT_LIFE: Duration = Duration::from_millis(2500);
+
+#[derive(Clone)]
+pub(super) struct JournalView {
+    pub(super) journal: Journal,
+    roles: BTreeMap<String, Role>,
+}
+
+impl JournalView {
+    pub(super) fn without_cells(journal: Journal) -> Self {
+        JournalView {
+            journal,
+            roles: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn role(&self, cell: &str) -> Role {
+        match &self.journal {
+            Journal::Found { writer, .. } if writer.as_deref() == Some(cell) => Role::Master,
+            Journal::Found { .. } => self
+                .roles
+                .get(cell)
+                .cloned()
+                .unwrap_or_else(|| Role::Silent("its proxy does not report to the journal".to_owned())),
+            _ => Role::Unready("the journal does not answer for it".to_owned()),
+        }
+    }
+}
+
+/// Keeps its connections from one question to the next.
+#[derive(Default)]
+pub(super) struct JournalReader {
+    nodes: CachedClient,
+    /// Asking all nodes for their status would wait for a dead one.
+    leader: CachedClient,
+}
+
+#[derive(Default)]
+struct CachedClient(Option<(Vec<String>, Client)>);
+
+impl CachedClient {
+    fn get(&mut self, context: &Context, name: &str, endpoints: Vec<String>) -> Result<&Client, Failure> {
+        let client = match self.0.take() {
+            Some((known, client)) if known == endpoints => client,
+            _ => context.client_at(name, endpoints.clone())?,
+        };
+        Ok(&self.0.insert((endpoints, client)).1)
+    }
+}
+
+impl JournalReader {
+    pub(super) async fn read(&mut self, context: &Context, name: &str) -> Result<JournalView, Failure> {
+        let nodes = self.nodes.get(context, name, context.endpoints())?;
+        let described = match nodes.describe(DESCRIBE_DEADLINE).await {
+            Ok(described) => described,
+            Err(ClientError::Refused { reason, message }) => {
+                // A client is bound to the first journal of this name that it has met.
+                *self = JournalReader::default();
+                return match reason {
+                    Reason::UnknownJournal => Ok(JournalView::without_cells(Journal::Missing)),
+                    _ => Err(Failure::Refused(message)),
+                };
+            }
+            Err(error) => return Err(Failure::Transient(error.to_string())),
+        };
+        let no_leader = || Failure::Transient("the journal's leader does not answer".to_owned());
+        let leader = self
+            .leader
+            .get(context, name, vec![described.leader.ok_or_else(no_leader)?])?;
+        let mut answers = leader
+            .status()
+            .await
+            .into_iter()
+            .filter_map(|(_, status)| status.ok());
+        let status = answers
+            .find(|status| status.role == "leader")
+            .ok_or_else(no_leader)?;
+        let end = JournalEnd {
+            cluster: described.cluster.to_string(),
+            offset: described.position.tail.get(),
+        };
+        let writer = status
+            .description
+            .as_ref()
+            .and_then(|newer| serving(&newer.writer));
+        Ok(JournalView {
+            journal: Journal::Found { writer, end },
+            roles: roles(&status),
+        })
+    }
+}
+
+/// The cell that serves with a valid lease.
+pub(crate) fn serving(writer: &Writer) -> Option<String> {
+    let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
+    (writer.serves() && has_lease).then(|| writer.holder_name.clone())
+}
+
+fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
+    let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_LIFE);
+    let roles = fresh.map(|(cell, _)| {
+        let is_fed = status
+            .replicas
+            .iter()
+            .any(|(replay, _, age)| *replay == cell.name && *age < REPORT_LIFE);
+        let role = match (is_fed && !cell.server.is_empty(), cell.unfit.is_empty()) {
+            (true, true) => Role::Replica {
+                offset: cell.offset.get(),
+            },
+            (true, false) => Role::Unready(cell.unfit.clone()),
+            (false, true) => Role::Silent("its replay does not report to the journal".to_owned()),
+            (false, false) => Role::Silent(cell.unfit.clone()),
+        };
+        (cell.name.clone(), role)
+    });
+    roles.collect()
+}

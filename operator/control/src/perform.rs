@@ -1,0 +1,127 @@
+//! Carries out one task: chooses who executes it, and sends it there.
+
+mod cells;
+mod plain;
+
+use crate::context::Context;
+use crate::declaration::Instance;
+use crate::ledger::Ledger;
+use crate::record::{JournalEnd, LastBase};
+use crate::task::{Effect, Task};
+use redoubt_executor::{Failure, Weight};
+use redoubt_workload::{Action, Token};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the export of a last base may take.
+const EXPORT_MAX: Duration = Duration::from_secs(3600);
+
+/// What a task needs.
+pub(crate) struct Job {
+    pub(crate) context: Arc<Context>,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) instance: Instance,
+    pub(crate) token: Token,
+}
+
+pub(crate) struct Outcome {
+    /// For the event.
+    pub(crate) text: String,
+    pub(crate) effect: Effect,
+}
+
+fn done(text: impl Into<String>, effect: Effect) -> Result<Outcome, Failure> {
+    Ok(Outcome {
+        text: text.into(),
+        effect,
+    })
+}
+
+impl Job {
+    pub(crate) async fn perform(self, task: Task) -> Result<Outcome, Failure> {
+        let (workload, has_journal) = (self.instance.name.clone(), self.instance.journal);
+        match task {
+            Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
+                self.send(site, Weight::Normal, Action::Apply(workload)).await
+            }
+            Task::Revive { site } => self.send(site, Weight::High, Action::Revive { workload }).await,
+            Task::Restart {
+                site,
+                container,
+                incarnation,
+                ..
+            } => {
+                self.send(
+                    site,
+                    Weight::High,
+                    Action::Restart {
+                        workload,
+                        container,
+                        incarnation,
+                    },
+                )
+                .await
+            }
+            Task::Route { site, master } => {
+                self.send(site, Weight::Critical, Action::Route { workload, master })
+                    .await
+            }
+            Task::Remove { site } => self.send(site, Weight::Normal, Action::Remove { workload }).await,
+            Task::CreateJournal => cells::create_journal(&self).await,
+            Task::Failover { to, .. } if has_journal => cells::await_takeover(&self, to).await,
+            Task::Failover { from, to } => plain::promote(&self, from, to).await,
+            Task::Handover { to, .. } if has_journal => cells::hand_over(&self, to).await,
+            Task::Handover { from, to } => plain::hand_over(&self, &from, to).await,
+            Task::Follow { replica, master } => plain::follow(&self, &replica, &master).await,
+            Task::ExportJournal => cells::export(&self).await,
+            Task::ExportServer { master } => plain::export(&self, &master).await,
+            Task::Thaw { master } => plain::thaw(&self, &master).await,
+            Task::Delete { base: None } => done("it had no data to keep", Effect::Deleted),
+            Task::Delete { base: Some(base) } => {
+                if let Some(end) = &base.end {
+                    cells::delete_journal(&self, end).await?;
+                }
+                done(format!("its last base is {}", base.place), Effect::Deleted)
+            }
+        }
+    }
+
+    async fn send(&self, name: String, weight: Weight, action: Action) -> Result<Outcome, Failure> {
+        let site = self.context.fleet.site(&name);
+        let site = site.ok_or_else(|| Failure::Refused(format!("{name} is no longer declared")))?;
+        site.perform(self.token, weight, &action).await?;
+        let text = format!("{name} has accepted it");
+        match action {
+            Action::Remove { .. } => done(text, Effect::Removed(name)),
+            _ => done(text, Effect::None),
+        }
+    }
+
+    /// Sites refuse a deposed operator by its token. Servers and the catalog can't, so the operator checks itself before each command.
+    fn check_lease(&self) -> Result<(), Failure> {
+        match self.ledger.lease.is_valid() {
+            true => Ok(()),
+            false => Err(Failure::Transient("this operator's lease has run out".to_owned())),
+        }
+    }
+
+    /// The path of a last base, in a directory that exists.
+    async fn base_path(&self, suffix: &str) -> Result<PathBuf, Failure> {
+        let (dir, file) = (
+            self.context.flags.bases_dir.clone(),
+            format!("{}-{suffix}.rdb", self.instance.name),
+        );
+        self.context
+            .on_disk(dir, move |files, dir| {
+                let dir = std::path::absolute(dir)?;
+                files.create_dir(&dir).map(|()| dir.join(file))
+            })
+            .await
+    }
+
+    fn exported(&self, path: &Path, end: Option<JournalEnd>) -> Result<Outcome, Failure> {
+        let place = format!("{} on {}", path.display(), self.context.flags.name);
+        done(place.clone(), Effect::Exported(LastBase { place, end }))
+    }
+}

@@ -1,0 +1,210 @@
+//! Tasks that the journal executes.
+
+use super::{EXPORT_MAX, Job, Outcome, done};
+use crate::observe::serving;
+use crate::record::JournalEnd;
+use crate::server::transient;
+use crate::task::{Effect, Target};
+use redoubt_client::{Client, WriterError};
+use redoubt_executor::{Command, Failure, Weight};
+use redoubt_types::{Epoch, HolderId, Quota};
+use redoubt_workload::Sight;
+use std::ffi::OsString;
+use std::time::Duration;
+
+const ASK: Duration = Duration::from_secs(5);
+const AGAIN: Duration = Duration::from_millis(100);
+/// A handover is over or void after this long.
+const HANDOVER_MAX: Duration = Duration::from_secs(15);
+/// The lease that keeps writers away while their journal is deleted.
+const DELETION_LEASE: Duration = Duration::from_secs(60);
+
+pub(super) async fn create_journal(job: &Job) -> Result<Outcome, Failure> {
+    let client = &job.context.client(&job.instance.name)?;
+    let create = || async move {
+        job.check_lease()?;
+        client
+            .create_journal(client.journal(), Quota::default(), ASK)
+            .await
+            .map_err(failure)?;
+        client.describe(ASK).await.map_err(transient)
+    };
+    let created = job
+        .context
+        .executor
+        .run(command(job, Weight::Normal, "create the journal"), create)
+        .await?;
+    done(format!("its cluster id is {}", created.cluster), Effect::None)
+}
+
+/// The journal demotes the old master, by granting a higher epoch, and the successor's proxy promotes its server. Neither waits for
+/// the operator, which sees to it that an alarm is raised if they don't.
+pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcome, Failure> {
+    let client = &job.context.client(&job.instance.name)?;
+    let command = command(job, Weight::Critical, "wait for a cell to take over");
+    let (name, text) = job
+        .context
+        .executor
+        .run(command, || await_writer(job, client, None))
+        .await?;
+    if name == expected.container {
+        return done(text, Effect::Promoted(expected));
+    }
+    let sights = job.context.fleet.look(job.context.env.now()).await;
+    let winner = sights.into_iter().find_map(|(site, sight)| {
+        let Sight::Seen(all) = sight else { return None };
+        let own = all.iter().find(|one| one.workload.name == job.instance.name)?;
+        let address = own
+            .containers
+            .iter()
+            .find(|one| one.name == name)?
+            .address
+            .clone();
+        Some(Target {
+            site,
+            container: name.clone(),
+            address,
+            run_id: None,
+        })
+    });
+    done(
+        format!("{text}; it was ready first"),
+        winner.map_or(Effect::None, Effect::Promoted),
+    )
+}
+
+pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure> {
+    let (client, name) = (&job.context.client(&job.instance.name)?, to.container.as_str());
+    let hand_over = || async move {
+        let before = client.describe(ASK).await.map_err(transient)?.writer;
+        if serving(&before).as_deref() == Some(name) {
+            return await_writer(job, client, None).await;
+        }
+        job.check_lease()?;
+        client.hand_over(Some(name), ASK).await.map_err(failure)?;
+        await_writer(job, client, before.epoch).await
+    };
+    let command = command(job, Weight::High, &format!("hand over to {name}"))
+        .lasting(HANDOVER_MAX)
+        .once();
+    match job.context.executor.run(command, hand_over).await? {
+        (winner, text) if winner == name => done(text, Effect::Promoted(to)),
+        (_, text) => Err(Failure::Refused(format!("{name} did not take over; {text}"))),
+    }
+}
+
+/// Waits until a cell serves in an epoch above `after`. Returns its name, and a sentence about it.
+async fn await_writer(job: &Job, client: &Client, after: Option<Epoch>) -> Result<(String, String), Failure> {
+    loop {
+        let writer = client.describe(ASK).await.map_err(transient)?.writer;
+        if let (Some(name), Some(epoch)) = (serving(&writer), writer.epoch.filter(|_| writer.epoch > after)) {
+            let text = format!("{name} serves in epoch {epoch}, and earlier masters are fenced");
+            return Ok((name, text));
+        }
+        job.context.env.sleep(AGAIN).await;
+    }
+}
+
+/// Runs `redoubt export`. It makes the file only when it is whole and synced, and the name says what it covers, so an existing file
+/// is the result of an earlier try.
+pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
+    let (context, flags) = (&job.context, &job.context.flags);
+    let described = context
+        .client(&job.instance.name)?
+        .describe(ASK)
+        .await
+        .map_err(transient)?;
+    let end = JournalEnd {
+        cluster: described.cluster.to_string(),
+        offset: described.position.tail.get(),
+    };
+    let path = job
+        .base_path(&format!("{:.12}-{}", end.cluster, end.offset))
+        .await?;
+    if !context.on_disk(path.clone(), |_, path| path.try_exists()).await? {
+        let endpoints = context.endpoints().join(",");
+        let words = [
+            "export",
+            "--endpoints",
+            &endpoints,
+            "--journal",
+            &job.instance.name,
+            "--cluster",
+            &end.cluster,
+        ];
+        let mut args: Vec<OsString> = words.map(OsString::from).into();
+        args.extend(flags.tls.arguments());
+        args.extend(["--redis-server".into(), flags.redis_server.clone().into()]);
+        args.extend(
+            flags
+                .redis_module
+                .iter()
+                .flat_map(|module| ["--redis-module".into(), module.into()]),
+        );
+        args.push(path.clone().into());
+        let beside = std::env::current_exe().map(|own| own.with_file_name("redoubt"));
+        let program = beside
+            .ok()
+            .filter(|path| path.exists())
+            .unwrap_or_else(|| "redoubt".into());
+        let command = command(job, Weight::Normal, "export a last base")
+            .lasting(EXPORT_MAX)
+            .once();
+        context.executor.run_program(command, &program, &args).await?;
+    }
+    context
+        .on_disk(flags.bases_dir.clone(), |files, dir| files.sync_dir(dir))
+        .await?;
+    job.exported(&path, Some(end))
+}
+
+/// Deletes the journal if it still ends at `end`. Becoming its writer makes the tail final, so no write can slip in after the check.
+pub(super) async fn delete_journal(job: &Job, end: &JournalEnd) -> Result<(), Failure> {
+    let client = &job.context.client(&job.instance.name)?;
+    // The same for an operator that resumes the task, which then need not wait for the lease to end.
+    let holder = HolderId::new(job.token.task).ok_or_else(|| transient("the task has no number"))?;
+    let delete = || async move {
+        let list = client.journals(ASK).await.map_err(transient)?;
+        let number = match list.get(client.journal()) {
+            _ if !list.confirmed => return Err(transient("no quorum confirms the list of journals")),
+            Some(listed) => listed.number,
+            None => return Ok(()),
+        };
+        let changed = || Failure::Refused("the journal has changed since its last base".to_owned());
+        if client.describe(ASK).await.map_err(transient)?.cluster.to_string() != end.cluster {
+            return Err(changed());
+        }
+        job.check_lease()?;
+        let grant = client
+            .acquire(holder, &job.context.flags.name, DELETION_LEASE, ASK)
+            .await
+            .map_err(failure)?;
+        if grant.position.tail.get() != end.offset {
+            client.release(grant.epoch, holder, ASK).await.map_err(failure)?;
+            return Err(changed());
+        }
+        job.check_lease()?;
+        client
+            .delete_journal(client.journal(), number, ASK)
+            .await
+            .map_err(failure)
+    };
+    job.context
+        .executor
+        .run(
+            command(job, Weight::Normal, "delete the journal").lasting(ASK),
+            delete,
+        )
+        .await
+}
+
+fn command(job: &Job, weight: Weight, what: &str) -> Command {
+    Command::new(weight, format!("journal {}", job.instance.name), what)
+}
+
+fn failure(error: WriterError) -> Failure {
+    match error {
+        WriterError::Refused { message, .. } => Failure::Refused(message),
+        other => transient(other),
+    }
+}

@@ -1,0 +1,219 @@
+//! Tasks that plain servers execute.
+
+use super::{EXPORT_MAX, Job, Outcome, done};
+use crate::server::{Connection, Servers};
+use crate::task::{Effect, Target};
+use redoubt_env::files::Mode;
+use redoubt_env::net::host_of;
+use redoubt_executor::{Command, Failure, Weight};
+use redoubt_rdb::Transfer;
+use redoubt_resp::info::parse_info;
+use std::io::IoSlice;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a handover may pause writes while the replica catches up.
+const CATCH_UP: Duration = Duration::from_secs(3);
+const AGAIN: Duration = Duration::from_millis(20);
+/// A master that demands more replicas than it can have refuses writes, and still serves a full sync.
+const FROZEN: [(&str, &str); 2] = [
+    ("min-replicas-to-write", "1000000"),
+    ("min-replicas-max-lag", "10"),
+];
+const THAWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
+
+/// The failed master is out of reach or a replica already. The record demotes it: clients are directed elsewhere, and it is made a
+/// replica as soon as it answers.
+pub(super) async fn promote(job: &Job, from: Option<Target>, to: Target) -> Result<Outcome, Failure> {
+    // One try: if this server fails too, the planner must choose again.
+    let command = command(Weight::Critical, &to, "promote the server").once();
+    job.context
+        .executor
+        .run(command, || replicate(job, &to, ("NO", "ONE")))
+        .await?;
+    let text = match from {
+        Some(from) if from.container == to.container => {
+            format!("{} serves; writes that it had not saved are lost", to.container)
+        }
+        Some(from) => format!(
+            "{} serves; writes that {} had not sent to it are lost",
+            to.container, from.container
+        ),
+        None => format!("{} serves", to.container),
+    };
+    done(text, Effect::Promoted(to))
+}
+
+pub(super) async fn follow(job: &Job, replica: &Target, master: &Target) -> Result<Outcome, Failure> {
+    let address = host_and_port(master)?;
+    let command = command(Weight::High, replica, "make the server a replica").once();
+    job.context
+        .executor
+        .run(command, || replicate(job, replica, address))
+        .await?;
+    done(format!("it follows {}", master.container), Effect::None)
+}
+
+async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Result<(), Failure> {
+    let (mut server, info) = connect(job, target).await?;
+    // A master whose successor died during a handover waits for ever, and refuses REPLICAOF.
+    if is_handing_over(&info) {
+        server.call(&["FAILOVER", "ABORT"]).await?;
+    }
+    server.call(&["REPLICAOF", host, port]).await?;
+    if is_master(&info) && port != "ONE" {
+        server.call(&["CLIENT", "KILL", "TYPE", "normal"]).await?;
+    }
+    Ok(())
+}
+
+/// `FAILOVER` pauses writes until the replica has them all, and demotes the master before it promotes the replica.
+pub(super) async fn hand_over(job: &Job, from: &Target, to: Target) -> Result<Outcome, Failure> {
+    let (host, port) = host_and_port(&to)?;
+    let hand_over = || async {
+        let (mut old, info) = connect(job, from).await?;
+        if is_master(&info) && !is_handing_over(&info) {
+            old.call(&[
+                "FAILOVER",
+                "TO",
+                host,
+                port,
+                "TIMEOUT",
+                &CATCH_UP.as_millis().to_string(),
+            ])
+            .await?;
+        }
+        while is_handing_over(&old.info().await?) {
+            job.context.env.sleep(AGAIN).await;
+        }
+        if is_master(&old.info().await?) || !is_master(&connect(job, &to).await?.1) {
+            return Err(Failure::Refused(format!(
+                "{} did not catch up within {CATCH_UP:?}",
+                to.container
+            )));
+        }
+        old.call(&["CLIENT", "KILL", "TYPE", "normal"]).await
+    };
+    let command = command(Weight::High, from, "hand over").lasting(CATCH_UP).once();
+    job.context.executor.run(command, hand_over).await?;
+    done(
+        format!("{} serves, and has every write", to.container),
+        Effect::Promoted(to),
+    )
+}
+
+pub(super) async fn export(job: &Job, master: &Target) -> Result<Outcome, Failure> {
+    let run_id = master.run_id.as_deref().unwrap_or_default();
+    let path = job.base_path(&format!("{run_id:.12}")).await?;
+    let export = || async {
+        let (mut server, _) = connect(job, master).await?;
+        for (key, value) in FROZEN {
+            server.call(&["CONFIG", "SET", key, value]).await?;
+        }
+        download(job, server, &path).await
+    };
+    let command = command(Weight::Normal, master, "export a last base")
+        .lasting(EXPORT_MAX)
+        .once();
+    job.context.executor.run(command, export).await?;
+    job.exported(&path, None)
+}
+
+/// Stores the server's dataset at `path`, once it is whole and synced.
+async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), Failure> {
+    let (context, partial) = (&job.context, path.with_extension("partial"));
+    let file = context
+        .on_disk(partial.clone(), |files, partial| {
+            // An earlier try may have left one. If it can't be removed, the next call says so.
+            let _ = files.remove(partial);
+            files.open(partial, Mode::CreateNew)
+        })
+        .await?;
+    server.send(&["SYNC"]).await?;
+    let (mut transfer, mut written) = (Transfer::default(), 0);
+    while !transfer.is_whole() {
+        let chunk = server.next_chunk(&context.env, &mut transfer).await?;
+        let (file, at) = (Arc::clone(&file), written);
+        written += chunk.len() as u64;
+        context
+            .on_disk(partial.clone(), move |_, _| {
+                file.write_at(&[IoSlice::new(&chunk)], at)
+            })
+            .await?;
+    }
+    transfer
+        .finish()
+        .map_err(|error| Failure::Transient(error.to_string()))?;
+    let dir = context.flags.bases_dir.clone();
+    context
+        .on_disk(path.to_owned(), move |files, path| {
+            file.sync_data()?;
+            files.rename(&partial, path)?;
+            files.sync_dir(&dir)
+        })
+        .await
+}
+
+pub(super) async fn thaw(job: &Job, master: &Target) -> Result<Outcome, Failure> {
+    let thaw = || async {
+        let (mut server, _) = connect(job, master).await?;
+        for (key, default) in THAWED {
+            let declared = job
+                .instance
+                .server
+                .config
+                .iter()
+                .rev()
+                .find_map(|line| line.trim().strip_prefix(key));
+            server
+                .call(&["CONFIG", "SET", key, declared.map_or(default, str::trim)])
+                .await?;
+        }
+        Ok(())
+    };
+    job.context
+        .executor
+        .run(command(Weight::High, master, "allow writes").once(), thaw)
+        .await?;
+    done("it takes writes", Effect::Thawed)
+}
+
+/// Connects to the very process that the planner saw. Returns its `INFO` too.
+async fn connect(job: &Job, target: &Target) -> Result<(Connection, Vec<u8>), Failure> {
+    let servers = Servers::new(&job.context, &job.instance);
+    let mut server = servers
+        .connect(target.address.as_deref().unwrap_or_default())
+        .await?;
+    let info = server.info().await?;
+    if parse_info(&info).get("run_id") != target.run_id.as_deref() {
+        return Err(Failure::Refused(format!(
+            "{} has restarted meanwhile",
+            target.container
+        )));
+    }
+    job.check_lease()?;
+    Ok((server, info))
+}
+
+fn is_master(info: &[u8]) -> bool {
+    parse_info(info).get("role") == Some("master")
+}
+
+fn is_handing_over(info: &[u8]) -> bool {
+    parse_info(info)
+        .get("master_failover_state")
+        .is_some_and(|state| state != "no-failover")
+}
+
+fn host_and_port(target: &Target) -> Result<(&str, &str), Failure> {
+    let split = target
+        .address
+        .as_deref()
+        .and_then(|address| Some((host_of(address), address.rsplit_once(':')?.1)));
+    split.ok_or_else(|| Failure::Refused(format!("{} has no address", target.container)))
+}
+
+fn command(weight: Weight, target: &Target, what: &str) -> Command {
+    Command::new(weight, target.address.as_ref().unwrap_or(&target.container), what)
+}

@@ -1,0 +1,72 @@
+//! Deletes an instance, so that its last base has every acknowledged write.
+//!
+//! | | first | then | last |
+//! |---|---|---|---|
+//! | cells | remove the containers, which ends all writes | export the journal | delete the journal |
+//! | plain servers | stop writes and export the master | remove the containers | forget the instance |
+
+use super::{JOURNAL_GONE, Plan, Situation, failover, repair};
+use crate::observe::{Journal, SeenSite, SiteState};
+use crate::task::{Target, Task};
+
+const WHY: &str = "the declaration says delete = true";
+
+pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
+    let record = now.record;
+    let is_only_copy = record.holds_data && !record.sites.is_empty();
+    match &now.observed.journal {
+        Journal::Unavailable(why) => return plan.wait(format!("its journal can't be asked: {why}")),
+        Journal::Missing if is_only_copy => return plan.wait(JOURNAL_GONE),
+        Journal::Unused if is_only_copy && record.base.is_none() => return export_server(now, plan),
+        _ => {}
+    }
+    for (name, site) in &now.observed.sites {
+        remove_from(now, name, site, WHY, plan);
+    }
+    match &now.observed.journal {
+        _ if !plan.is_settled() => {}
+        Journal::Found {
+            writer: Some(cell), ..
+        } => plan.wait(format!("the cell {cell} still serves")),
+        Journal::Found { .. } if record.base.is_none() => plan.add(Task::ExportJournal, WHY),
+        _ => plan.add(
+            Task::Delete {
+                base: record.base.clone(),
+            },
+            WHY,
+        ),
+    }
+}
+
+fn export_server(now: &Situation<'_>, plan: &mut Plan) {
+    match now.master {
+        Some(master) => plan.add(
+            Task::ExportServer {
+                master: Target::of(master),
+            },
+            WHY,
+        ),
+        None => {
+            failover::plan(now, plan);
+            repair::plan(now, plan);
+        }
+    }
+}
+
+/// Removes whatever a site has of the instance.
+pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why: &str, plan: &mut Plan) {
+    match (&site.state, now.record.sites.contains(name)) {
+        (SiteState::Silent(error), true) => plan.wait(format!(
+            "{name} has containers to remove, and does not answer: {error}"
+        )),
+        // Even from a site that looks empty: the task's token stops a deployment that is still on its way.
+        (_, true) => plan.add(
+            Task::Remove {
+                site: name.to_owned(),
+            },
+            why,
+        ),
+        (SiteState::Has(_), false) => plan.wait(format!("{name} is removing its containers")),
+        (_, false) => {}
+    }
+}

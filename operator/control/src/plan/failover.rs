@@ -1,0 +1,165 @@
+//! Decides that a master has failed, and chooses its successor.
+
+use super::{Plan, Situation};
+use crate::observe::{Journal, Probe, Role, Seen};
+use crate::task::{Target, Task};
+use std::cmp::Reverse;
+
+/// The successor and the reason, or what to wait for.
+type Choice<'a> = Result<(&'a Seen, String), String>;
+
+pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
+    let from = now.record.master.as_ref();
+    let choice = match (&now.observed.journal, from) {
+        _ if now.master.is_some() => return,
+        (Journal::Missing | Journal::Unavailable(_), _) => return,
+        (Journal::Found { writer, .. }, _) => among_cells(now, writer.as_deref()),
+        (Journal::Unused, Some(from)) => among_servers(now, from),
+        (Journal::Unused, None) => {
+            fullest(now).map(|seen| (seen, "the instance has no master yet".to_owned()))
+        }
+    };
+    match choice {
+        Ok((to, why)) => plan.add(
+            Task::Failover {
+                from: from.cloned(),
+                to: Target::of(to),
+            },
+            why,
+        ),
+        Err(why) => plan.wait(why),
+    }
+}
+
+/// Cells take over by themselves, usually before the operator has looked. Overruling them would interrupt the clients again.
+fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>) -> Choice<'a> {
+    let serving = writer
+        .map(|name| {
+            now.observed
+                .container(name)
+                .ok_or(format!("the cell {name} serves, and no site reports it"))
+        })
+        .transpose()?;
+    let from = &now.record.master.as_ref().ok_or("no cell serves yet")?.container;
+    if let Some(serving) = serving {
+        return Ok((serving, format!("the master {from} has lost its lease")));
+    }
+    if now
+        .observed
+        .container(from)
+        .is_some_and(|old| !old.has_ended() && !matches!(old.role, Role::Silent(_)))
+    {
+        return Err(format!("the master {from} has no lease"));
+    }
+    let standbys = now.observed.containers.iter().filter_map(|seen| match seen.role {
+        Role::Replica { offset } if seen.name() != from => Some((seen, offset)),
+        _ => None,
+    });
+    let best = standbys.max_by_key(|(seen, offset)| (*offset, preference(now, seen)));
+    let why = format!("the master {from} has failed");
+    best.map(|(seen, _)| (seen, why.clone()))
+        .ok_or(format!("{why}, and no standby is ready"))
+}
+
+fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
+    let name = &from.container;
+    let old = now.observed.container(name);
+    let why = match old.map(|old| (old, &old.role)) {
+        None => format!("the master {name} is gone"),
+        Some((old, _)) if old.probe.is_some() => format!("the master {name} was restarted or demoted"),
+        Some((old, Role::Silent(_))) if old.has_ended() => format!("the master {name} has ended"),
+        Some((_, Role::Silent(_))) if now.observed.containers.iter().any(Seen::is_replica) => {
+            return Err(format!(
+                "the master {name} does not answer, but its replicas hear it"
+            ));
+        }
+        Some((old, Role::Silent(_))) if old.lasted >= now.patience.down => {
+            format!("the master {name} does not answer")
+        }
+        Some(_) => return Err(format!("the master {name} is not seen to serve")),
+    };
+    // A replica that has only just fallen silent may hold the most.
+    let is_late = |seen: &&Seen| seen.probe.is_none() && !seen.has_ended() && seen.lasted < now.patience.down;
+    if let Some(late) = now
+        .observed
+        .containers
+        .iter()
+        .filter(is_late)
+        .find(|seen| now.record.in_sync.contains_key(seen.name()))
+    {
+        return Err(format!("{why}; waiting for {} to answer", late.name()));
+    }
+    // Offsets compare only among the processes that shared the master's history.
+    let in_sync = answering(now).filter(|(seen, _)| {
+        seen.run_id() == now.record.in_sync.get(seen.name()) || seen.run_id() == from.run_id.as_ref()
+    });
+    let best =
+        in_sync.max_by_key(|(seen, probe)| (probe.offset, probe.follows.is_none(), preference(now, seen)));
+    if let Some((seen, _)) = best {
+        return Ok((seen, format!("{why}, and no replica is ahead of {}", seen.name())));
+    }
+    match old
+        .filter(|old| now.observed.sites.contains_key(&old.site))
+        .map(|old| (old, old.loaded()))
+    {
+        Some((old, Some(probe))) if probe.keys > 0 => Ok((old, format!("{why}, and no replica was in sync"))),
+        Some((_, None)) => Err(format!(
+            "{why}, and no replica was in sync: bring it back, or give up its data by removing its host from the declaration"
+        )),
+        _ => fullest(now).map(|seen| {
+            (
+                seen,
+                format!("{why}, its data is lost, and {} has the most keys", seen.name()),
+            )
+        }),
+    }
+}
+
+/// The server with the most keys, once every server that may have some has answered.
+fn fullest<'a>(now: &Situation<'a>) -> Result<&'a Seen, String> {
+    let observed = now.observed;
+    let silent_sites = now
+        .record
+        .sites
+        .iter()
+        .filter(|site| observed.sites.get(*site).is_none_or(|site| site.is_silent()));
+    let silent_servers = observed
+        .containers
+        .iter()
+        .filter(|seen| seen.is_reported && seen.loaded().is_none());
+    let mut silent = silent_sites
+        .map(String::as_str)
+        .chain(silent_servers.map(Seen::name));
+    if let Some(name) = silent.next().filter(|_| now.record.holds_data) {
+        return Err(format!(
+            "there is no master, and {name} does not say what data it has"
+        ));
+    }
+    let best = answering(now).max_by_key(|(seen, probe)| {
+        (
+            probe.keys > 0 && probe.follows.is_none(),
+            probe.keys,
+            preference(now, seen),
+        )
+    });
+    best.map(|(seen, _)| seen)
+        .ok_or_else(|| "no server answers yet".to_owned())
+}
+
+fn answering<'a>(now: &Situation<'a>) -> impl Iterator<Item = (&'a Seen, &'a Probe)> + use<'a> {
+    now.observed
+        .containers
+        .iter()
+        .filter_map(|seen| Some((seen, seen.loaded()?)))
+}
+
+/// Ranks containers that hold the same data. The greatest makes the best master.
+pub(super) fn preference<'a>(now: &Situation<'_>, seen: &'a Seen) -> impl Ord + use<'a> {
+    (
+        seen.is_running(),
+        now.is_wanted(seen),
+        !seen.container.outdated,
+        now.is_home(&seen.site),
+        Reverse(seen.name()),
+    )
+}

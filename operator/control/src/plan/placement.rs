@@ -1,0 +1,60 @@
+//! Chooses the sites of an instance's containers.
+
+use crate::declaration::{Access, Declaration};
+use crate::observe::Observed;
+use crate::record::Record;
+use std::collections::BTreeMap;
+
+/// The number of containers for each site. Containers stay where they are, unless their host is drained or has long been silent.
+pub(super) fn place<'a>(
+    declaration: &'a Declaration,
+    record: &Record,
+    observed: &Observed,
+) -> BTreeMap<&'a str, u32> {
+    let instance = &record.instance;
+    // Instances that are created together see the same loads. Each therefore begins with another host.
+    let position = declaration
+        .instances
+        .keys()
+        .take_while(|name| **name < instance.name)
+        .count();
+    let mut wanted = BTreeMap::new();
+    for (cluster, count) in instance.containers.iter().filter(|(_, count)| **count > 0) {
+        let mut hosts = Vec::new();
+        for (name, site) in declaration
+            .sites
+            .iter()
+            .filter(|(_, site)| site.cluster == *cluster && !site.drained)
+        {
+            match site.access {
+                Access::Kubernetes(_) => drop(wanted.insert(name.as_str(), *count)),
+                Access::Agent(_) => hosts.extend(observed.sites.get(name).map(|seen| (name, seen))),
+            }
+        }
+        let first = position % hosts.len().max(1);
+        hosts.rotate_left(first);
+        hosts.sort_by_key(|(name, seen)| {
+            let is_lost = seen.is_silent() && seen.lasted >= declaration.patience.replace;
+            let has_master = record.master.as_ref().is_some_and(|master| master.site == **name);
+            let has_replica = observed
+                .containers
+                .iter()
+                .any(|one| one.site == **name && one.is_replica());
+            (
+                is_lost,
+                !record.sites.contains(*name),
+                seen.is_silent(),
+                !has_master,
+                !has_replica,
+                seen.load,
+            )
+        });
+        wanted.extend(
+            hosts
+                .iter()
+                .take(*count as usize)
+                .map(|(name, _)| (name.as_str(), 1)),
+        );
+    }
+    wanted
+}

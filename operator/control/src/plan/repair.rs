@@ -1,0 +1,166 @@
+//! Creates, starts and connects containers. Nothing here takes a working copy away.
+
+use super::{Plan, Situation};
+use crate::observe::{Journal, Role, Seen, SiteState};
+use crate::task::{Cause, Target, Task};
+use redoubt_workload::Status;
+use std::time::Duration;
+
+/// How long the master's cluster has a new instance to itself, so that the first master is where it belongs.
+const HEAD_START: Duration = Duration::from_secs(10);
+
+pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
+    if let Some(master) = now.master.filter(|_| !now.record.instance.journal) {
+        connect(now, &Target::of(master), plan);
+    }
+    for (site, count) in &now.wanted {
+        deploy(now, site, *count, plan);
+    }
+    for seen in now.observed.containers.iter().filter(|seen| seen.is_reported) {
+        restart(now, seen, plan);
+    }
+}
+
+/// Points the clients and the other plain servers at the master.
+fn connect(now: &Situation<'_>, master: &Target, plan: &mut Plan) {
+    for (name, site) in &now.observed.sites {
+        let route = site
+            .deployed()
+            .filter(|deployed| !deployed.removing)
+            .and_then(|deployed| deployed.route.as_ref());
+        if route.is_some_and(|route| *route != master.container) {
+            plan.add(
+                Task::Route {
+                    site: name.clone(),
+                    master: master.container.clone(),
+                },
+                "the master has changed",
+            );
+        }
+    }
+    // Two containers have one address when a Pod has inherited it from another.
+    for seen in now
+        .observed
+        .containers
+        .iter()
+        .filter(|seen| seen.run_id() != master.run_id.as_ref())
+    {
+        let why = match seen.loaded().map(|probe| &probe.follows) {
+            Some(None) => "it is a second master, and loses the writes that only it has",
+            Some(follows) if *follows != master.address => "it does not follow the master",
+            _ => continue,
+        };
+        plan.add(
+            Task::Follow {
+                replica: Target::of(seen),
+                master: master.clone(),
+            },
+            why,
+        );
+    }
+    if now.record.frozen && !now.record.is_deleting() {
+        plan.add(
+            Task::Thaw {
+                master: master.clone(),
+            },
+            "the deletion was called off",
+        );
+    }
+}
+
+fn deploy(now: &Situation<'_>, site: &str, count: u32, plan: &mut Plan) {
+    let workload = |count| now.record.instance.workload(count, &now.observed.endpoints);
+    let task = |workload| Task::Deploy {
+        site: site.to_owned(),
+        workload,
+    };
+    let is_early = now.record.master.is_none() && !now.is_home(site) && now.observed.watched < HEAD_START;
+    let lacks_journal = matches!(now.observed.journal, Journal::Missing | Journal::Unavailable(_));
+    match now.observed.sites.get(site).map(|site| &site.state) {
+        None => plan.wait(format!("{site} has not been asked yet")),
+        Some(SiteState::Silent(why)) => plan.wait(format!("{site} does not answer: {why}")),
+        Some(SiteState::Empty) if is_early || lacks_journal => {
+            plan.wait(format!("later: {}", task(workload(count))))
+        }
+        Some(SiteState::Empty) => plan.add(
+            task(workload(count)),
+            "its cluster has fewer containers than the rule asks for",
+        ),
+        Some(SiteState::Has(deployed)) if deployed.removing => {
+            plan.wait(format!("{site} is still removing earlier containers"))
+        }
+        Some(SiteState::Has(deployed)) => {
+            let wanted = workload(count.max(deployed.workload.containers));
+            if wanted != deployed.workload {
+                plan.add(
+                    task(wanted),
+                    "the declaration or the journal's members have changed",
+                );
+            }
+        }
+    }
+}
+
+fn restart(now: &Situation<'_>, seen: &Seen, plan: &mut Plan) {
+    let name = seen.name();
+    // A container on a host that was cut off gets time to reconnect.
+    let lasted = now
+        .observed
+        .sites
+        .get(&seen.site)
+        .map_or(Duration::ZERO, |site| site.lasted.min(seen.lasted));
+    match (&seen.container.status, &seen.role) {
+        (Status::Running, Role::Master | Role::Replica { .. }) => {}
+        _ if may_mend_by_settings(now, seen, lasted) => plan.add(
+            restart_task(seen, Cause::Outdated),
+            "it does not work, and has earlier settings",
+        ),
+        (Status::Ended(why), _) => plan.add(
+            Task::Revive {
+                site: seen.site.clone(),
+            },
+            why,
+        ),
+        (Status::Running, Role::Silent(why))
+            if lasted >= now.patience.hung && !is_heard_master(now, seen) =>
+        {
+            plan.add(restart_task(seen, Cause::Hung), format!("it hangs: {why}"));
+        }
+        (Status::Running, Role::Silent(why)) => plan.wait(format!("{name} is silent: {why}")),
+        (Status::Pending(why), _) | (_, Role::Unready(why)) => {
+            plan.wait(format!("{name} is not ready: {why}"))
+        }
+    }
+}
+
+/// A rollout stops at a container that does not work. The corrected settings must still reach that one.
+fn may_mend_by_settings(now: &Situation<'_>, seen: &Seen, lasted: Duration) -> bool {
+    let is_dispensable = match now.observed.journal {
+        Journal::Found { .. } => true,
+        Journal::Unused => now.master.is_some() || !seen.is_running(),
+        Journal::Missing | Journal::Unavailable(_) => false,
+    };
+    seen.container.outdated
+        && seen.role != Role::Master
+        && is_dispensable
+        && (seen.has_ended() || lasted >= now.patience.down)
+}
+
+/// Whether it is a plain master that only the operator can't reach.
+fn is_heard_master(now: &Situation<'_>, seen: &Seen) -> bool {
+    let is_master = now
+        .record
+        .master
+        .as_ref()
+        .is_some_and(|master| master.container == seen.name());
+    is_master && !now.record.instance.journal && now.observed.containers.iter().any(Seen::is_replica)
+}
+
+pub(super) fn restart_task(seen: &Seen, cause: Cause) -> Task {
+    Task::Restart {
+        site: seen.site.clone(),
+        container: seen.name().to_owned(),
+        incarnation: seen.container.incarnation.clone(),
+        cause,
+    }
+}

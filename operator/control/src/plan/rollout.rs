@@ -1,0 +1,100 @@
+//! Voluntary changes of a serving instance: moving the master, applying settings, removing surplus containers.
+
+use super::deletion::remove_from;
+use super::failover::preference;
+use super::repair::restart_task;
+use super::{Plan, Situation};
+use crate::observe::Seen;
+use crate::task::{Cause, Target, Task};
+use std::time::Duration;
+
+pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
+    let Some(master) = now.master else { return };
+    let is_well = |seen: &&Seen| seen.is_running() && (seen.is_replica() || now.is_master(seen));
+    let staying: Vec<_> = now
+        .observed
+        .containers
+        .iter()
+        .filter(|seen| now.is_wanted(seen))
+        .filter(is_well)
+        .collect();
+    let is_complete = plan
+        .tasks
+        .iter()
+        .all(|(task, _)| !matches!(task, Task::Deploy { .. }))
+        && staying.len() == now.record.instance.containers.values().sum::<u32>() as usize;
+    let standbys: Vec<_> = staying.into_iter().filter(|seen| seen.is_replica()).collect();
+    let outdated = standbys.iter().find(|seen| seen.container.outdated);
+    let is_masters_turn = is_complete && outdated.is_none() && master.container.outdated;
+
+    move_master(now, master, &standbys, is_masters_turn, plan);
+    if !is_complete {
+        return;
+    }
+    if let Some(seen) = outdated {
+        plan.add(restart_task(seen, Cause::Outdated), "it has earlier settings");
+    } else if is_masters_turn && standbys.is_empty() {
+        plan.add(
+            restart_task(master, Cause::Outdated),
+            "it has earlier settings, and no replica could take over",
+        );
+    }
+    if now.is_wanted(master) {
+        remove_surplus(now, plan);
+    }
+}
+
+fn move_master(now: &Situation<'_>, master: &Seen, standbys: &[&Seen], is_outdated: bool, plan: &mut Plan) {
+    let (name, instance) = (master.name(), &now.record.instance);
+    let site = now.observed.sites.get(&master.site);
+    let lacks_agent = site.is_some_and(|site| site.is_silent() && site.lasted >= now.patience.down);
+    let mut candidates = standbys.to_vec();
+    let why = if !now.is_wanted(master) {
+        format!("the master {name} is to be removed")
+    } else if lacks_agent && !instance.server.addresses.is_empty() {
+        format!("the agent of the master {name} does not answer, and the virtual IP needs one")
+    } else if is_outdated {
+        format!("the master {name} has earlier settings")
+    } else if !now.is_home(&master.site) && now.patience.failback < Duration::MAX {
+        let has_been_well = |seen: &Seen| {
+            let site = now.observed.sites.get(&seen.site);
+            site.is_some_and(|site| site.lasted.min(seen.lasted) >= now.patience.failback)
+        };
+        candidates.retain(|seen| now.is_home(&seen.site) && !seen.container.outdated && has_been_well(seen));
+        format!("the master belongs in {}", instance.home)
+    } else {
+        return;
+    };
+    match candidates.into_iter().max_by_key(|seen| preference(now, seen)) {
+        Some(to) => plan.add(
+            Task::Handover {
+                from: Target::of(master),
+                to: Target::of(to),
+            },
+            why,
+        ),
+        None => plan.wait(format!(
+            "{why}, and moves once a replica has been well for long enough"
+        )),
+    }
+}
+
+fn remove_surplus(now: &Situation<'_>, plan: &mut Plan) {
+    const WHY: &str = "the instance has enough containers without them";
+    for (name, site) in &now.observed.sites {
+        match (now.wanted.get(name.as_str()), site.deployed()) {
+            (None, _) => remove_from(now, name, site, WHY, plan),
+            (Some(count), Some(deployed)) if deployed.workload.containers > *count => {
+                let workload = now.record.instance.workload(*count, &now.observed.endpoints);
+                plan.add(
+                    Task::Shrink {
+                        site: name.clone(),
+                        workload,
+                    },
+                    "it has more than the rule asks for",
+                );
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The command line.
+
+use crate::context::Context;
+use crate::{report, service};
+use clap::{Parser, Subcommand, ValueEnum};
+use redoubt_client::{parse_listed_address, refuse_url};
+use redoubt_config::{Program, Service, Source};
+use redoubt_env::Env;
+use redoubt_executor::ExecutorFlags;
+use redoubt_security::{ClusterTls, Reloads};
+use std::error::Error;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Makes instances and quorums match their declaration. Without a command it runs until it is stopped.
+#[derive(Debug, Parser)]
+#[command(name = "redoubt-operator", version, mut_args(|arg| arg.global(true)))]
+pub(crate) struct Flags {
+    #[command(subcommand)]
+    command: Option<Report>,
+    /// This operator's name in events.
+    #[arg(long, default_value = "operator-1")]
+    pub(crate) name: String,
+    /// The file that declares clusters, rules and instances. Changes apply at once.
+    #[arg(long, value_name = "FILE", default_value = "/etc/redoubt/declaration.toml")]
+    pub(crate) declaration: PathBuf,
+    /// The file that lists the journal nodes. Without it, the operator uses --endpoints and leaves the members alone.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) members: Option<PathBuf>,
+    /// The file that lists the members of an etcd cluster.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd_members: Option<PathBuf>,
+    /// The journal's nodes, host:port each, separated by commas.
+    #[arg(long, value_delimiter = ',', value_parser = parse_listed_address)]
+    pub(crate) endpoints: Vec<String>,
+    /// How long the other operators wait for an acting one that has fallen silent.
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = lease)]
+    pub(crate) lease: Duration,
+    /// Directory for the last bases of deleted instances.
+    #[arg(
+        long,
+        value_name = "DIRECTORY",
+        default_value = "/var/lib/redoubt/operator/bases"
+    )]
+    pub(crate) bases_dir: PathBuf,
+    /// Directory with one file for each secret of a plain instance.
+    #[arg(long, value_name = "DIRECTORY", default_value = "/etc/redoubt/secrets")]
+    pub(crate) secrets_dir: PathBuf,
+    /// The server program that exports a last base. It must be no older than the instances' servers.
+    #[arg(long, value_name = "PATH", default_value = "redis-server")]
+    pub(crate) redis_server: PathBuf,
+    /// A module that this server loads (can be repeated).
+    #[arg(long, value_name = "PATH")]
+    pub(crate) redis_module: Vec<PathBuf>,
+    /// The format of `plan` and `events`: text or json.
+    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    pub(crate) output: Output,
+    /// Address that serves GET /metrics in the Prometheus text format.
+    #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url)]
+    pub(crate) metrics: Option<String>,
+    /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
+    #[arg(long, value_name = "FILE")]
+    pub(crate) metrics_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) executor: ExecutorFlags,
+    #[command(flatten)]
+    pub(crate) tls: ClusterTls,
+}
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+enum Report {
+    /// Show what an operator would do next, and why. It changes nothing.
+    Plan,
+    /// List the last 1,000 tasks with their outcomes.
+    Events,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Output {
+    Text,
+    Json,
+}
+
+fn lease(text: &str) -> Result<Duration, String> {
+    let lease = redoubt_config::duration(text)?;
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(60);
+    allowed
+        .contains(&lease)
+        .then_some(lease)
+        .ok_or_else(|| "it must be 1s to 60s".to_owned())
+}
+
+/// Runs the program `redoubt-operator`.
+pub fn main() -> ExitCode {
+    let (flags, source) = match redoubt_config::arguments::<Flags>(Program::Operator) {
+        Ok(given) => given,
+        Err(exit) => return exit,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match runtime
+        .map_err(Box::from)
+        .and_then(|runtime| runtime.block_on(run(flags, source)))
+    {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // A closed pipe leaves nobody to tell.
+            let _ = writeln!(std::io::stderr(), "error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(mut flags: Flags, source: Source) -> Result<(), Box<dyn Error>> {
+    let env = Env::real();
+    // Each instance takes a few connections.
+    redoubt_env::raise_open_files()?;
+    let Some(report) = flags.command else {
+        let (reloads, _reloading) = Service::start(source).reload_at_hangup(&env)?;
+        return service::run(Context::new(&env, flags, &reloads)?, reloads).await;
+    };
+    // A report raises no alarms.
+    flags.executor = ExecutorFlags::default();
+    let context = Context::new(&env, flags, &Reloads::default())?;
+    let text = match report {
+        Report::Plan => report::plan(&context).await?,
+        Report::Events => report::events(&context).await?,
+    };
+    // The reader may have seen enough: `events | head`.
+    let _ = std::io::stdout().write_all(text.as_bytes());
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! The loop of one quorum. Every operator runs it, since the journal must exist before anybody can hold the lease.
+
+use crate::context::Context;
+use crate::ledger::{Ledger, OpenTask, Verdict};
+use crate::service::Acting;
+use redoubt_members::{Plan, Quorum, Service, Step};
+use redoubt_workload::Token;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(250);
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The subject of a quorum's events. No instance can have such a name.
+pub(crate) fn subject(service: Service) -> &'static str {
+    match service {
+        Service::Journal => "members/journal",
+        Service::Etcd => "members/etcd",
+    }
+}
+
+pub(crate) async fn run(context: Arc<Context>, acting: Acting, service: Service, mut quorum: Quorum) {
+    let subject = subject(service);
+    let mut standing = context.metrics.standing(subject);
+    let mut pause = TICK;
+    loop {
+        // Taken before the plan is made, so that no other operator can have acted between the plan and its step.
+        let ledger = acting.borrow().clone();
+        let plan = observe(&context, service, &mut quorum).await;
+        standing.update(
+            context.env.now(),
+            plan == Plan::Settled,
+            obstacle(&plan).as_slice(),
+        );
+        let result = match (ledger, plan) {
+            (Some(ledger), plan) => tokio::select! {
+                biased;
+                _ = ledger.lease.lost() => Ok(()),
+                result = act(&ledger, subject, &mut quorum, plan) => result,
+            },
+            (None, Plan::Take { step, why }) if !step.needs_lease() => {
+                act_without_lease(subject, &mut quorum, &step, &why).await
+            }
+            (None, _) => Ok(()),
+        };
+        pause = result.map_or((pause * 2).min(FAILURE_PAUSE_MAX), |()| TICK);
+        context.env.sleep(pause).await;
+    }
+}
+
+/// Plans, and learns the journal's endpoints on the way.
+pub(crate) async fn observe(context: &Context, service: Service, quorum: &mut Quorum) -> Plan {
+    let plan = quorum.plan().await;
+    if service == Service::Journal {
+        context.set_endpoints(quorum.endpoints());
+    }
+    plan
+}
+
+/// Why the quorum does not match its file, if no step can help.
+pub(crate) fn obstacle(plan: &Plan) -> Option<String> {
+    match plan {
+        Plan::Wait(why) => Some(why.clone()),
+        Plan::Refuse(why) => Some(format!("the file is refused: {why}")),
+        Plan::Settled | Plan::Take { .. } => None,
+    }
+}
+
+async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) -> Result<(), String> {
+    let next = match plan {
+        Plan::Take { step, why } => Some((step, why)),
+        _ => None,
+    };
+    let mut resumed = None;
+    for OpenTask { heading, .. } in ledger.open_tasks(subject)? {
+        if next
+            .as_ref()
+            .is_some_and(|(step, _)| step.to_string() == heading.what)
+        {
+            resumed = Some(heading);
+        } else {
+            let outcome = "it was interrupted, and is no longer the next step".to_owned();
+            ledger
+                .finish(heading, (Verdict::Cancelled, outcome), Vec::new())
+                .await?;
+        }
+    }
+    let Some((step, why)) = next else { return Ok(()) };
+    let heading = resumed.unwrap_or_else(|| ledger.heading(subject, "members", step.to_string(), why));
+    let open = OpenTask { heading, work: None };
+    ledger.begin(&open, Vec::new()).await?;
+    let result = quorum
+        .perform(&step, ledger.token(&open.heading))
+        .await
+        .map_err(|failure| failure.to_string());
+    let outcome = result
+        .clone()
+        .map_or_else(|why| (Verdict::Failed, why), |text| (Verdict::Done, text));
+    ledger.finish(open.heading, outcome, Vec::new()).await?;
+    result.map(drop)
+}
+
+/// There may be no journal to record an event in, so the log has to do.
+async fn act_without_lease(subject: &str, quorum: &mut Quorum, step: &Step, why: &str) -> Result<(), String> {
+    tracing::info!("{subject}: {step} ({why})");
+    let result = quorum.perform(step, Token::NONE).await;
+    match &result {
+        Ok(outcome) => tracing::info!("{subject}: {step}: done: {outcome}"),
+        Err(failure) => tracing::warn!("{subject}: {step}: failed: {failure}"),
+    }
+    result.map(drop).map_err(|failure| failure.to_string())
+}

@@ -1,0 +1,71 @@
+//! Spaces out a task that is needed again and again, such as the start of a process that always crashes.
+
+use crate::task::{Cause, Task};
+use redoubt_types::BootTime;
+use std::time::Duration;
+
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+const FAILOVER_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A task that has not been needed for so long begins anew.
+const MEMORY: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Backoff(Vec<Repeated>);
+
+struct Repeated {
+    task: Task,
+    times: u32,
+    ended: BootTime,
+}
+
+impl Backoff {
+    pub(super) fn note(&mut self, task: &Task, now: BootTime) {
+        self.0.retain(|earlier| now.since(earlier.ended) < MEMORY);
+        let earlier = self
+            .0
+            .extract_if(.., |earlier| is_repetition(&earlier.task, task))
+            .next();
+        self.0.push(Repeated {
+            task: task.clone(),
+            times: earlier.map_or(1, |earlier| earlier.times + 1),
+            ended: now,
+        });
+    }
+
+    pub(super) fn allows(&self, task: &Task, hung_after: Duration, now: BootTime) -> bool {
+        let (first, most) = match task {
+            // What looks hung may only be slow to start. It gets twice the time with each restart.
+            Task::Restart {
+                cause: Cause::Hung, ..
+            } => (hung_after, MEMORY),
+            Task::Failover { .. } => (FIRST_PAUSE, FAILOVER_PAUSE_MAX),
+            _ => (FIRST_PAUSE, PAUSE_MAX),
+        };
+        let earlier = self.0.iter().find(|earlier| is_repetition(&earlier.task, task));
+        earlier.is_none_or(|earlier| {
+            now.since(earlier.ended)
+                >= first
+                    .saturating_mul(2_u32.saturating_pow(earlier.times))
+                    .min(most)
+        })
+    }
+}
+
+fn is_repetition(earlier: &Task, task: &Task) -> bool {
+    match (earlier, task) {
+        (
+            Task::Restart {
+                container: a,
+                cause: x,
+                ..
+            },
+            Task::Restart {
+                container: b,
+                cause: y,
+                ..
+            },
+        ) => (a, x) == (b, y),
+        _ => earlier == task,
+    }
+}

@@ -1,0 +1,125 @@
+//! What the operator must remember of an instance, because it can't observe it after a failure. This module is pure.
+
+use crate::declaration::{Declaration, Instance};
+use crate::observe::{Journal, Observed, Role};
+use crate::task::{Effect, Target, Task};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The instance as it was last declared. One that vanishes from the file is still looked after.
+    pub(crate) instance: Instance,
+    /// The sites that have containers, or may have.
+    pub(crate) sites: BTreeSet<String>,
+    /// Whether the instance may hold data. It is then never given a new journal, nor removed without a last base.
+    pub(crate) holds_data: bool,
+    /// The master. For cells it trails the journal's writer; for plain servers it is the authority.
+    pub(crate) master: Option<Target>,
+    /// The plain replicas that were in sync when the master was last well, each with its run ID.
+    pub(crate) in_sync: BTreeMap<String, String>,
+    /// Whether the plain master may have been made read-only for its last base.
+    pub(crate) frozen: bool,
+    pub(crate) base: Option<LastBase>,
+}
+
+/// The export that allows a deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastBase {
+    /// The file, and the operator that has it.
+    pub(crate) place: String,
+    /// What it covers. `None` for plain servers.
+    pub(crate) end: Option<JournalEnd>,
+}
+
+/// The tail of one particular journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JournalEnd {
+    pub(crate) cluster: String,
+    pub(crate) offset: u64,
+}
+
+impl Record {
+    pub(crate) fn new(instance: Instance) -> Record {
+        Record {
+            instance,
+            sites: BTreeSet::new(),
+            holds_data: false,
+            master: None,
+            in_sync: BTreeMap::new(),
+            frozen: false,
+            base: None,
+        }
+    }
+
+    /// Takes in the declaration and an observation.
+    pub(crate) fn learn(&mut self, declaration: &Declaration, observed: &Observed) {
+        let declared = declaration.instances.get(&self.instance.name);
+        if let Some(declared) = declared.filter(|new| new.fixed_key_changed(&self.instance).is_none()) {
+            self.instance = declared.clone();
+        }
+        self.instance.delete = declared.is_some_and(|declared| declared.delete);
+        self.sites.retain(|site| declaration.sites.contains_key(site));
+        for (name, site) in &observed.sites {
+            if site.deployed().is_some_and(|deployed| !deployed.removing) {
+                // Containers that no task of this record made may hold anything.
+                self.holds_data |= self.sites.insert(name.clone());
+            }
+        }
+        if let Journal::Found { writer, end } = &observed.journal {
+            self.holds_data = true;
+            self.base
+                .take_if(|base| !self.instance.delete || base.end.as_ref() != Some(end));
+            if self.master.is_none() {
+                self.master = writer
+                    .as_deref()
+                    .and_then(|name| observed.container(name))
+                    .map(Target::of);
+            }
+        }
+        if !self.instance.journal && observed.master(self).is_some() {
+            self.in_sync.retain(|name, _| observed.container(name).is_some());
+            for seen in &observed.containers {
+                match (&seen.role, &seen.probe) {
+                    (Role::Replica { .. }, Some(probe)) => {
+                        self.in_sync.insert(seen.name().to_owned(), probe.run_id.clone());
+                    }
+                    // A dying master's replicas may be seen to lose their link before the master is seen to be dead.
+                    _ if seen.lasted > declaration.patience.down.max(redoubt_workload::ANSWER_LIFE) => {
+                        self.in_sync.remove(seen.name());
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Notes what a task may do, before it does anything.
+    pub(crate) fn begin(&mut self, task: &Task) {
+        match task {
+            Task::Deploy { site, .. } | Task::Shrink { site, .. } => drop(self.sites.insert(site.clone())),
+            Task::Failover { .. } => self.holds_data = true,
+            Task::ExportServer { .. } => self.frozen = true,
+            _ => {}
+        }
+    }
+
+    /// Notes what a task has done.
+    pub(crate) fn finish(&mut self, effect: Effect) {
+        match effect {
+            Effect::Promoted(master) => {
+                self.in_sync.remove(&master.container);
+                self.master = Some(master);
+            }
+            Effect::Removed(site) => drop(self.sites.remove(&site)),
+            Effect::Exported(base) => self.base = Some(base),
+            Effect::Thawed => self.frozen = false,
+            Effect::None | Effect::Deleted => {}
+        }
+    }
+
+    /// Whether the instance is to go. Plain servers are removed once their base is kept, and that can't be called off.
+    pub(crate) fn is_deleting(&self) -> bool {
+        self.instance.delete || (!self.instance.journal && self.base.is_some())
+    }
+}

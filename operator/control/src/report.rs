@@ -1,0 +1,214 @@
+//! The commands `plan` and `events`. They need no running operator, and change nothing.
+
+use crate::context::Context;
+use crate::ledger::{EVENTS, Event, OpenTask, RECORDS, TASKS, decode_all, encode};
+use crate::observe::Observer;
+use crate::program::Output;
+use crate::quorum;
+use crate::record::Record;
+use futures_util::future::join_all;
+use redoubt_members::{Plan, Service};
+use redoubt_store::{Entries, Reader};
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+
+const READ_DEADLINE: Duration = Duration::from_secs(3);
+const PLAIN_RISK: &str = "it has no journal: a failover can lose acknowledged writes, and clients can read writes that are then lost";
+
+#[derive(Default, Serialize)]
+struct Report {
+    settled: bool,
+    tasks: Vec<NextTask>,
+    notes: Vec<Note>,
+    instances: Vec<Serving>,
+}
+
+#[derive(Serialize)]
+struct NextTask {
+    subject: String,
+    what: String,
+    why: String,
+}
+
+#[derive(Serialize)]
+struct Note {
+    subject: String,
+    text: String,
+}
+
+#[derive(Serialize)]
+struct Serving {
+    name: String,
+    master: Option<String>,
+    address: Option<String>,
+}
+
+pub(crate) async fn plan(context: &Arc<Context>) -> Result<String, String> {
+    let mut report = Report {
+        settled: true,
+        ..Report::default()
+    };
+    context.fleet.first_polls().await;
+    for (service, mut members) in context.quorums() {
+        let plan = quorum::observe(context, service, &mut members).await;
+        if let Some(why) = quorum::obstacle(&plan) {
+            report.wait(quorum::subject(service), why);
+        } else if let Plan::Take { step, why } = plan {
+            report.task(quorum::subject(service), step.to_string(), why);
+        }
+    }
+    match read_store(context).await {
+        Ok(entries) => plan_instances(context, &entries, &mut report).await?,
+        Err(why) => report.wait(
+            "operator",
+            format!("instances are planned once the journal answers: {why}"),
+        ),
+    }
+    match context.flags.output {
+        Output::Json => Ok(encode(&report)? + "\n"),
+        Output::Text => Ok(report.text()),
+    }
+}
+
+async fn plan_instances(
+    context: &Arc<Context>,
+    entries: &Entries,
+    report: &mut Report,
+) -> Result<(), String> {
+    for OpenTask { heading, .. } in decode_all(entries, TASKS)? {
+        report.wait(
+            &heading.subject,
+            format!("task {} is under way: {}", heading.task, heading.what),
+        );
+    }
+    let declaration = context.declaration();
+    let mut records: Vec<Record> = decode_all(entries, RECORDS)?;
+    for (name, instance) in &declaration.instances {
+        match records.iter().any(|record| record.instance.name == *name) {
+            true => {}
+            false if instance.delete => {
+                report.note(name, "it is deleted, and can be taken out of the declaration")
+            }
+            false => records.push(Record::new(instance.clone())),
+        }
+    }
+    let observations = records.into_iter().map(|record| async move {
+        let any_time = redoubt_types::BootTime::new(Duration::ZERO);
+        let observed = Observer::new(context, &record.instance)
+            .observe_patiently(&record, any_time)
+            .await;
+        (record, observed)
+    });
+    for (mut record, observed) in join_all(observations).await {
+        record.learn(&declaration, &observed);
+        let (name, plan) = (
+            &record.instance.name,
+            crate::plan::plan(&declaration, &record, &observed),
+        );
+        for (task, why) in plan.tasks {
+            report.task(name, task.to_string(), why);
+        }
+        for why in plan.waits {
+            report.wait(name, why);
+        }
+        if !record.instance.journal {
+            report.note(name, PLAIN_RISK);
+        }
+        let master = observed.master(&record).map(|seen| &seen.container);
+        report.instances.push(Serving {
+            name: name.clone(),
+            master: master.map(|master| master.name.clone()),
+            address: master.and_then(|master| master.address.clone()),
+        });
+    }
+    Ok(())
+}
+
+impl Report {
+    fn task(&mut self, subject: &str, what: String, why: String) {
+        self.settled = false;
+        self.tasks.push(NextTask {
+            subject: subject.to_owned(),
+            what,
+            why,
+        });
+    }
+
+    fn wait(&mut self, subject: &str, why: String) {
+        self.settled = false;
+        self.note(subject, &why);
+    }
+
+    fn note(&mut self, subject: &str, text: &str) {
+        self.notes.push(Note {
+            subject: subject.to_owned(),
+            text: text.to_owned(),
+        });
+    }
+
+    fn text(&self) -> String {
+        let masters = self.instances.iter().filter_map(|one| {
+            Some(format!(
+                "{}: the master is {} at {}\n",
+                one.name,
+                one.master.as_ref()?,
+                one.address.as_ref()?
+            ))
+        });
+        let tasks = self
+            .tasks
+            .iter()
+            .map(|task| format!("{}: next: {} ({})\n", task.subject, task.what, task.why));
+        let notes = self
+            .notes
+            .iter()
+            .map(|note| format!("{}: {}\n", note.subject, note.text));
+        let verdict = self.settled.then(|| "Everything is as declared.\n".to_owned());
+        masters.chain(tasks).chain(notes).chain(verdict).collect()
+    }
+}
+
+pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
+    for (service, mut members) in context
+        .quorums()
+        .into_iter()
+        .filter(|(service, _)| *service == Service::Journal)
+    {
+        quorum::observe(context, service, &mut members).await;
+    }
+    let events: Vec<Event> = decode_all(&read_store(context).await?, EVENTS)?;
+    let line = |event: &Event| match context.flags.output {
+        Output::Json => Ok(encode(event)? + "\n"),
+        Output::Text => {
+            let Event {
+                heading,
+                at,
+                result,
+                outcome,
+                ..
+            } = event;
+            Ok(format!(
+                "{at} task {} {}: {} ({}): {}: {outcome}\n",
+                heading.task,
+                heading.subject,
+                heading.what,
+                heading.why,
+                result.name()
+            ))
+        }
+    };
+    events.iter().map(line).collect()
+}
+
+async fn read_store(context: &Context) -> Result<Entries, String> {
+    let nodes = context
+        .client(redoubt_store::JOURNAL)
+        .map_err(|error| error.to_string())?;
+    let mut reader = Reader::new(&context.env, &nodes);
+    reader
+        .read(READ_DEADLINE)
+        .await
+        .cloned()
+        .map_err(|error| error.to_string())
+}

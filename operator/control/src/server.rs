@@ -1,0 +1,195 @@
+//! Talks to plain servers. A server that answers with an error has refused; every other failure is transient.
+
+use crate::context::Context;
+use crate::declaration::Instance;
+use crate::observe::Probe;
+use bytes::{Buf, BytesMut};
+use redoubt_env::Env;
+use redoubt_env::files::read_through;
+use redoubt_env::net::Conn;
+use redoubt_executor::{Command, Failure, Pool, Weight};
+use redoubt_rdb::Transfer;
+use redoubt_resp::info::{Role, parse_info, parse_replication};
+use redoubt_resp::reply::{Value, parse_frame};
+use redoubt_resp::stream::encode_command;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
+const SECRET_BYTES_MAX: usize = 4096;
+/// A master sends a newline each second while it prepares its dataset.
+const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A master pings each second, and a replica counts in whole seconds.
+const HEARD_SECONDS_MAX: u64 = 2;
+
+/// The servers of one instance.
+#[derive(Clone)]
+pub(crate) struct Servers {
+    context: Arc<Context>,
+    secret: Option<String>,
+    pool: Pool<Connection>,
+}
+
+impl Servers {
+    pub(crate) fn new(context: &Arc<Context>, instance: &Instance) -> Servers {
+        Servers {
+            context: Arc::clone(context),
+            secret: instance.server.secret.clone(),
+            pool: Pool::default(),
+        }
+    }
+
+    pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
+        let conn = self.context.env.net().connect(address).await.map_err(transient)?;
+        let mut server = Connection {
+            conn,
+            input: BytesMut::new(),
+        };
+        if let Some(secret) = &self.secret {
+            let path = self.context.flags.secrets_dir.join(secret);
+            let bytes = self
+                .context
+                .on_disk(path, |_, path| read_through(path, SECRET_BYTES_MAX))
+                .await?;
+            let text = String::from_utf8_lossy(&bytes);
+            server
+                .call(&[
+                    "AUTH",
+                    text.trim_start_matches('\u{feff}')
+                        .lines()
+                        .next()
+                        .unwrap_or_default(),
+                ])
+                .await?;
+        }
+        Ok(server)
+    }
+
+    /// Asks a server for its state. The inner error says why one that answers is not ready.
+    pub(crate) async fn probe(self, address: String) -> Result<Result<Probe, String>, Failure> {
+        let (servers, address) = (&self, &address);
+        let ask = |idle: Option<Connection>| async move {
+            // A demotion closes idle connections, which is no sign of trouble.
+            if let Some(mut server) = idle
+                && let Ok(info) = server.info().await
+            {
+                return Ok((probe(&info), server));
+            }
+            let mut server = servers.connect(address).await?;
+            Ok((probe(&server.info().await?), server))
+        };
+        let command = Command::new(Weight::Low, address, "ask the server for its role").once();
+        self.context.executor.run_pooled(command, &self.pool, ask).await
+    }
+}
+
+fn probe(text: &[u8]) -> Result<Probe, String> {
+    let info = parse_info(text);
+    let replication = parse_replication(text).map_err(|error| error.to_string())?;
+    let follows = (replication.role != Role::Master).then(|| {
+        let port = replication.master_port.unwrap_or(0);
+        match replication.master_host.as_deref().unwrap_or_default() {
+            host if host.contains(':') => format!("[{host}]:{port}"),
+            host => format!("{host}:{port}"),
+        }
+    });
+    let databases = info.fields().filter(|(name, _)| name.starts_with(b"db"));
+    let keys = databases.filter_map(|(_, value)| {
+        str::from_utf8(value)
+            .ok()?
+            .strip_prefix("keys=")?
+            .split(',')
+            .next()?
+            .parse::<u64>()
+            .ok()
+    });
+    Ok(Probe {
+        run_id: info.get("run_id").ok_or("its INFO has no run_id")?.to_owned(),
+        follows,
+        hears_master: replication.link_up
+            && info
+                .number("master_last_io_seconds_ago")
+                .is_some_and(|seconds| seconds <= HEARD_SECONDS_MAX),
+        offset: replication.offset.get(),
+        keys: keys.sum(),
+        is_loading: info.number("loading") == Some(1),
+    })
+}
+
+pub(crate) struct Connection {
+    conn: Box<dyn Conn>,
+    input: BytesMut,
+}
+
+impl Connection {
+    pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
+        let answer = self
+            .call(&["INFO", "server", "persistence", "replication", "keyspace"])
+            .await?;
+        answer
+            .as_bytes()
+            .map(<[u8]>::to_vec)
+            .ok_or_else(|| transient("its INFO is not text"))
+    }
+
+    pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {
+        self.send(command).await?;
+        loop {
+            if let Some((answer, used)) = parse_frame(&self.input).map_err(transient)? {
+                self.input.advance(used);
+                return match answer.as_error() {
+                    Some(error) => Err(Failure::Refused(format!(
+                        "it answers {} with {error}",
+                        command[0]
+                    ))),
+                    None => Ok(answer),
+                };
+            }
+            if self.input.len() > ANSWER_BYTES_MAX {
+                return Err(transient("its answer is too long"));
+            }
+            self.receive().await?;
+        }
+    }
+
+    pub(crate) async fn send(&mut self, command: &[&str]) -> Result<(), Failure> {
+        let mut request = BytesMut::new();
+        encode_command(
+            &command.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(),
+            &mut request,
+        );
+        self.conn.write_all(&request).await.map_err(transient)
+    }
+
+    /// The next piece of the RDB file that answers `SYNC`.
+    pub(crate) async fn next_chunk(
+        &mut self,
+        env: &Env,
+        transfer: &mut Transfer,
+    ) -> Result<Vec<u8>, Failure> {
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
+            env.timeout(TRANSFER_SILENCE_MAX, self.receive())
+                .await
+                .map_err(transient)??;
+            let taken = transfer.feed(&self.input).map_err(transient)?;
+            chunk.extend_from_slice(&self.input[taken.rdb]);
+            self.input.advance(taken.used);
+        }
+        Ok(chunk)
+    }
+
+    async fn receive(&mut self) -> Result<(), Failure> {
+        self.input.reserve(16 * 1024);
+        match self.conn.read_buf(&mut self.input).await.map_err(transient)? {
+            0 => Err(transient("it closed the connection")),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn transient(error: impl ToString) -> Failure {
+    Failure::Transient(error.to_string())
+}

@@ -1,0 +1,171 @@
+//! The running operator: it waits for the lease, and acts for as long as it holds it.
+
+use crate::context::Context;
+use crate::declaration::{self, Declaration};
+use crate::ledger::{Ledger, RECORDS};
+use crate::record::Record;
+use crate::{metrics, quorum, reconcile};
+use futures_util::future::select_all;
+use redoubt_env::{ServiceState, Task};
+use redoubt_security::Reloads;
+use redoubt_store::Lease;
+use redoubt_workload::Site;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::convert::Infallible;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, watch};
+
+const TICK: Duration = Duration::from_millis(250);
+
+/// The ledger, while this operator acts.
+pub(crate) type Acting = watch::Sender<Option<Arc<Ledger>>>;
+
+/// Runs until SIGTERM or SIGINT. Open tasks are left to the next operator.
+pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), Box<dyn Error>> {
+    let env = &context.env;
+    let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let acting = Acting::default();
+    let _metrics = metrics::serve(&context, &acting, reloads).await?;
+    let changes = declaration::watch(env, context.flags.declaration.clone())?;
+    let mut loops = vec![
+        env.spawn(follow_declaration(Arc::clone(&context), changes)),
+        env.spawn(campaign(Arc::clone(&context), acting.clone())),
+    ];
+    for (service, members) in context.quorums() {
+        loops.push(env.spawn(quorum::run(
+            Arc::clone(&context),
+            acting.clone(),
+            service,
+            members,
+        )));
+    }
+    tracing::info!("{} is waiting for the lease", context.flags.name);
+    env.tell_service_manager(ServiceState::Ready);
+    let result = tokio::select! {
+        biased;
+        _ = term.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        _ = select_all(loops) => Err("a part of the operator has panicked".into()),
+    };
+    tracing::info!("stopping");
+    env.tell_service_manager(ServiceState::Stopping);
+    if let Some(ledger) = acting.send_replace(None) {
+        ledger.lease.release().await;
+    }
+    result
+}
+
+async fn follow_declaration(context: Arc<Context>, mut changes: mpsc::Receiver<Result<Declaration, String>>) {
+    while let Some(change) = changes.recv().await {
+        context.metrics.set_refused(change.is_err());
+        match change {
+            Ok(declaration) => {
+                tracing::info!(
+                    sites = declaration.sites.len(),
+                    instances = declaration.instances.len(),
+                    "the declaration is in effect"
+                );
+                context.declare(declaration);
+            }
+            Err(why) => tracing::error!("the earlier declaration stays in effect: {why}"),
+        }
+    }
+}
+
+async fn campaign(context: Arc<Context>, acting: Acting) {
+    loop {
+        let ledger = Arc::new(Ledger::new(&context, acquire(&context).await));
+        tracing::info!(epoch = ledger.lease.epoch(), "{} is acting", context.flags.name);
+        acting.send_replace(Some(Arc::clone(&ledger)));
+        let why = tokio::select! {
+            biased;
+            error = ledger.lease.lost() => error.to_string(),
+            Err(why) = act(&context, &ledger) => why,
+        };
+        acting.send_replace(None);
+        tracing::warn!("{} has stopped acting: {why}", context.flags.name);
+        ledger.lease.release().await;
+        context.env.sleep(TICK).await;
+    }
+}
+
+async fn acquire(context: &Context) -> Lease {
+    let mut log = metrics::WaitLog::default();
+    loop {
+        let mut endpoints = context.watch_endpoints();
+        let attempt = async {
+            let nodes = context
+                .client(redoubt_store::JOURNAL)
+                .map_err(|error| error.to_string())?;
+            let lease = Lease::acquire(&context.env, &nodes, &context.flags.name, context.flags.lease).await;
+            lease.map_err(|error| error.to_string())
+        };
+        tokio::select! {
+            biased;
+            result = attempt => match result {
+                Ok(lease) => return lease,
+                Err(why) => log.note(context.env.now(), "the lease can't be had", &[why]),
+            },
+            _ = endpoints.changed() => {}
+        }
+        context.env.sleep(TICK).await;
+    }
+}
+
+/// Keeps one loop running for each instance and each site. Dropping it ends them and their tasks.
+async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible, String> {
+    let mut instances: BTreeMap<String, Task<Result<(), String>>> = BTreeMap::new();
+    let mut sites: Vec<(Arc<dyn Site>, Task<()>)> = Vec::new();
+    loop {
+        let declaration = context.declaration();
+        let current: Vec<_> = declaration
+            .sites
+            .keys()
+            .filter_map(|name| context.fleet.site(name))
+            .collect();
+        sites.retain(|(site, task)| {
+            !task.is_finished() && current.iter().any(|other| Arc::ptr_eq(site, other))
+        });
+        for site in current {
+            if !sites.iter().any(|(other, _)| Arc::ptr_eq(&site, other)) {
+                sites.push((
+                    Arc::clone(&site),
+                    context.env.spawn(async move { site.control().await }),
+                ));
+            }
+        }
+
+        let ended: BTreeMap<_, _>;
+        (ended, instances) = instances.into_iter().partition(|(_, task)| task.is_finished());
+        for (name, task) in ended {
+            task.await.ok_or(format!("the loop of {name} has panicked"))??;
+        }
+        let records = ledger.lease.entries(RECORDS);
+        let recorded = records.keys().filter_map(|key| key.strip_prefix(RECORDS));
+        for name in recorded.chain(declaration.instances.keys().map(String::as_str)) {
+            // Without a record there is nothing to delete: a journal of that name is somebody else's.
+            let new = || {
+                declaration
+                    .instances
+                    .get(name)
+                    .filter(|new| !new.delete)
+                    .cloned()
+                    .map(Record::new)
+            };
+            if let Entry::Vacant(entry) = instances.entry(name.to_owned())
+                && let Some(record) = ledger.record(name)?.or_else(new)
+            {
+                entry.insert(context.env.spawn(reconcile::run(
+                    Arc::clone(context),
+                    Arc::clone(ledger),
+                    record,
+                )));
+            }
+        }
+        context.env.sleep(TICK).await;
+    }
+}

@@ -1,0 +1,248 @@
+//! The tasks of an instance. Each can be repeated without further effect, so the next operator can finish it.
+
+use crate::observe::{Journal, Observed, Seen, SiteState};
+use crate::record::LastBase;
+use redoubt_workload::Workload;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Task {
+    CreateJournal,
+    Deploy {
+        site: String,
+        workload: Workload,
+    },
+    /// Deploys fewer containers than the site has.
+    Shrink {
+        site: String,
+        workload: Workload,
+    },
+    Revive {
+        site: String,
+    },
+    Restart {
+        site: String,
+        container: String,
+        incarnation: String,
+        cause: Cause,
+    },
+    /// Replaces a master that has failed, or names the first one.
+    Failover {
+        from: Option<Target>,
+        to: Target,
+    },
+    /// Replaces a master that is well, without losing a write.
+    Handover {
+        from: Target,
+        to: Target,
+    },
+    /// Makes a plain server a replica.
+    Follow {
+        replica: Target,
+        master: Target,
+    },
+    Route {
+        site: String,
+        master: String,
+    },
+    Remove {
+        site: String,
+    },
+    ExportJournal,
+    /// Makes a plain master read-only, and copies its dataset.
+    ExportServer {
+        master: Target,
+    },
+    /// Lets a plain master take writes again.
+    Thaw {
+        master: Target,
+    },
+    /// Deletes the journal that `base` covers, if any, and the record.
+    Delete {
+        base: Option<LastBase>,
+    },
+}
+
+/// Why a container is restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Cause {
+    Hung,
+    Outdated,
+}
+
+/// The container that a task acts on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    pub(crate) site: String,
+    pub(crate) container: String,
+    pub(crate) address: Option<String>,
+    /// A plain server's process. A task leaves any other process at that address alone.
+    pub(crate) run_id: Option<String>,
+}
+
+impl Target {
+    pub(crate) fn of(seen: &Seen) -> Target {
+        Target {
+            site: seen.site.clone(),
+            container: seen.name().to_owned(),
+            address: seen.container.address.clone(),
+            run_id: seen.probe.as_ref().map(|probe| probe.run_id.clone()),
+        }
+    }
+}
+
+/// What a finished task changes in the record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    None,
+    Promoted(Target),
+    Removed(String),
+    Exported(LastBase),
+    Thawed,
+    Deleted,
+}
+
+/// What a task must have to itself.
+#[derive(PartialEq, Eq)]
+enum Claim<'a> {
+    Site(&'a str),
+    Container(&'a str),
+    Master,
+}
+
+impl Task {
+    /// Its kind in events.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Task::CreateJournal => "create-journal",
+            Task::Deploy { .. } | Task::Shrink { .. } => "deploy",
+            Task::Revive { .. } => "revive",
+            Task::Restart { .. } => "restart",
+            Task::Failover { from: None, .. } => "promote",
+            Task::Failover { .. } | Task::Handover { .. } => "failover",
+            Task::Follow { .. } => "follow",
+            Task::Route { .. } => "route",
+            Task::Remove { .. } => "remove",
+            Task::ExportJournal | Task::ExportServer { .. } => "export",
+            Task::Thaw { .. } => "thaw",
+            Task::Delete { .. } => "delete",
+        }
+    }
+
+    /// Whether it gives up a copy or interrupts clients without need. Such a task begins only while no other runs.
+    pub(crate) fn is_voluntary(&self) -> bool {
+        matches!(
+            self,
+            Task::Shrink { .. }
+                | Task::Restart {
+                    cause: Cause::Outdated,
+                    ..
+                }
+                | Task::Handover { .. }
+                | Task::Remove { .. }
+                | Task::ExportServer { .. }
+                | Task::Delete { .. }
+        )
+    }
+
+    /// Whether it must wait for the end of `running`. Repairs on different sites don't, so a hung host delays no other.
+    pub(crate) fn waits_for(&self, running: &Task) -> bool {
+        match (self, running) {
+            // The record's master is about to change.
+            (Task::Follow { .. }, Task::Failover { .. } | Task::Handover { .. }) => true,
+            (Task::Failover { to, .. }, Task::Remove { site } | Task::Shrink { site, .. }) => {
+                to.site == *site
+            }
+            (_, Task::Delete { .. }) => true,
+            _ => self.is_voluntary() || self.claims().iter().any(|claim| running.claims().contains(claim)),
+        }
+    }
+
+    fn claims(&self) -> Vec<Claim<'_>> {
+        match self {
+            Task::Deploy { site, .. }
+            | Task::Shrink { site, .. }
+            | Task::Revive { site }
+            | Task::Route { site, .. }
+            | Task::Remove { site } => vec![Claim::Site(site)],
+            Task::Restart { site, container, .. } => vec![Claim::Site(site), Claim::Container(container)],
+            Task::Follow { replica, .. } => vec![Claim::Container(&replica.container)],
+            Task::Failover { to, .. } | Task::Handover { to, .. } => {
+                vec![Claim::Master, Claim::Container(&to.container)]
+            }
+            Task::CreateJournal
+            | Task::ExportJournal
+            | Task::ExportServer { .. }
+            | Task::Thaw { .. }
+            | Task::Delete { .. } => vec![Claim::Master],
+        }
+    }
+
+    /// Whether carrying it out can do no harm, however old the decision is: it takes nothing away, or has taken effect already.
+    pub(crate) fn is_harmless(&self, observed: &Observed) -> bool {
+        let state = |site| observed.sites.get(site).map(|site| &site.state);
+        match self {
+            Task::CreateJournal
+            | Task::Deploy { .. }
+            | Task::Revive { .. }
+            | Task::ExportJournal
+            | Task::Thaw { .. }
+            | Task::Route { .. } => true,
+            Task::Shrink { site, workload } => {
+                matches!(state(site), Some(SiteState::Has(deployed)) if deployed.workload == *workload)
+            }
+            Task::Remove { site } => match state(site) {
+                Some(SiteState::Has(deployed)) => deployed.removing,
+                other => other == Some(&SiteState::Empty),
+            },
+            Task::Restart {
+                container,
+                incarnation,
+                ..
+            } => observed
+                .container(container)
+                .is_some_and(|seen| seen.is_reported && seen.container.incarnation != *incarnation),
+            Task::Failover { to, .. } | Task::Handover { to, .. } => observed.serves_alone(&to.container),
+            Task::Follow { replica, master } => observed
+                .container(&replica.container)
+                .and_then(|seen| seen.probe.as_ref())
+                .is_some_and(|probe| probe.follows == master.address),
+            Task::Delete { .. } => observed.journal == Journal::Missing,
+            Task::ExportServer { .. } => false,
+        }
+    }
+}
+
+impl fmt::Display for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Task::CreateJournal => write!(f, "create the journal"),
+            Task::Deploy { site, workload } | Task::Shrink { site, workload } => match workload.containers {
+                1 => write!(f, "deploy 1 container to {site}"),
+                count => write!(f, "deploy {count} containers to {site}"),
+            },
+            Task::Revive { site } => write!(f, "start the ended processes on {site}"),
+            Task::Restart { container, .. } => write!(f, "restart {container}"),
+            Task::Failover { from: Some(from), to } | Task::Handover { from, to }
+                if from.container != to.container =>
+            {
+                write!(f, "demote {}, promote {}", from.container, to.container)
+            }
+            Task::Failover { to, .. } | Task::Handover { to, .. } => write!(f, "promote {}", to.container),
+            Task::Follow { replica, master } => {
+                write!(f, "make {} a replica of {}", replica.container, master.container)
+            }
+            Task::Route { site, master } => write!(f, "direct the clients in {site} to {master}"),
+            Task::Remove { site } => write!(f, "remove the containers from {site}"),
+            Task::ExportJournal => write!(f, "export a last base"),
+            Task::ExportServer { master } => {
+                write!(f, "stop writes on {} and export a last base", master.container)
+            }
+            Task::Thaw { master } => write!(f, "allow writes on {} again", master.container),
+            Task::Delete { .. } => write!(f, "delete the instance"),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Asks one question again and again on a task of its own, so that no decision waits long for a peer that hangs.
+
+use redoubt_env::{Env, Task};
+use redoubt_executor::Failure;
+use redoubt_types::BootTime;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// How long [`Poller::latest`] waits if the last answer is too old.
+const WAIT: Duration = Duration::from_millis(300);
+/// How long an answer counts after it has arrived.
+pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
+
+/// The latest answer to a question. Polling ends with the last clone.
+#[derive(Clone)]
+pub struct Poller<T> {
+    env: Env,
+    latest: watch::Receiver<Option<Poll<T>>>,
+    hurry: Arc<Notify>,
+    _polling: Arc<Task<()>>,
+}
+
+struct Poll<T> {
+    asked: BootTime,
+    answered: BootTime,
+    answer: Result<T, Failure>,
+}
+
+impl<T: Clone + Send + Sync + 'static> Poller<T> {
+    /// Calls `ask` for ever, with `pause` between two calls.
+    pub fn start<A>(env: &Env, pause: Duration, mut ask: impl FnMut() -> A + Send + 'static) -> Self
+    where
+        A: Future<Output = Result<T, Failure>> + Send,
+    {
+        let (sender, latest) = watch::channel(None);
+        let hurry = Arc::new(Notify::new());
+        let (clock, hurried) = (env.clone(), Arc::clone(&hurry));
+        let polling = env.spawn(async move {
+            loop {
+                let asked = clock.now();
+                let answer = ask().await;
+                sender.send_replace(Some(Poll {
+                    asked,
+                    answered: clock.now(),
+                    answer,
+                }));
+                let _ = clock.timeout(pause, hurried.notified()).await;
+            }
+        });
+        Poller {
+            env: env.clone(),
+            latest,
+            hurry,
+            _polling: Arc::new(polling),
+        }
+    }
+
+    /// Waits until the first poll has ended.
+    pub async fn first(&self) {
+        // An error means that the task has panicked, and `latest` then reports no answer.
+        let _ = self.latest.clone().wait_for(Option::is_some).await;
+    }
+
+    /// The latest answer, if it was asked for at `since` or later. Pass the end of your last action, and you never decide on a state
+    /// from before it.
+    ///
+    /// # Errors
+    /// Why there is no such answer.
+    pub async fn latest(&self, since: BootTime) -> Result<T, Failure> {
+        let is_new = |poll: &Option<Poll<T>>| {
+            poll.as_ref()
+                .is_some_and(|poll| poll.asked >= since || poll.answer.is_err())
+        };
+        let mut latest = self.latest.clone();
+        if !is_new(&latest.borrow()) {
+            self.hurry.notify_one();
+        }
+        if let Ok(Ok(poll)) = self.env.timeout(WAIT, latest.wait_for(is_new)).await
+            && let Some(poll) = poll.as_ref()
+            && (poll.answer.is_err() || self.env.now().since(poll.answered) < ANSWER_LIFE)
+        {
+            return poll.answer.clone();
+        }
+        Err(Failure::Transient("no recent answer".to_owned()))
+    }
+}

@@ -1,1 +1,48 @@
-//! SKELETON
+//! Design 4: the executor, over real sockets and processes. The tests assert the order of events, and print the delays.
+//! The tables of rows are in the executor's crate, beside its pure cores.
+
+mod alarms;
+mod fake_host;
+mod hosts;
+mod programs;
+mod revival;
+mod tries;
+
+use crate::lab::PATIENCE;
+use redoubt_env::Env;
+use redoubt_executor::{Executor, ExecutorFlags};
+use std::time::Duration;
+
+fn start(flags: &ExecutorFlags) -> Executor {
+    Executor::new(&Env::real(), flags).unwrap()
+}
+
+/// Flags with which no try times out during a test.
+fn patient() -> ExecutorFlags {
+    ExecutorFlags {
+        command_timeout: Duration::from_secs(3600),
+        command_time_limit: Duration::from_secs(3600),
+        ..ExecutorFlags::default()
+    }
+}
+
+fn metric(executor: &Executor, name: &str) -> u64 {
+    let mut page = redoubt_metrics::Page::of("test");
+    executor.add_metrics(&mut page);
+    let (text, prefix) = (page.into_text(), format!("test_executor_{name} "));
+    let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
+    value.expect(&text).parse().unwrap()
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    redoubt_tests::eventually(what, PATIENCE, || async {
+        condition().then_some(()).ok_or("not yet")
+    })
+    .await;
+}
+
+async fn finishes<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, work)
+        .await
+        .expect("the work finishes")
+}

@@ -34,7 +34,7 @@ guides! {
 
     // design_3_the_guide_to_the_members_file_works: "docs/members-file.md",
 
-    // design_4_the_guide_to_the_executor_works: "docs/executor.md",
+    design_4_the_guide_to_the_executor_works: "docs/executor.md",
 }
 
 /// Runs the script of a page in its own network, mount and PID namespaces.

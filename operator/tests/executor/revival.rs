@@ -1,0 +1,77 @@
+//! The real operator looks after a healthy host beside many bad ones.
+
+use super::fake_host::{Behaviour, FakeHost, bad_hosts};
+use super::until;
+use crate::lab::{A1, Lab, PATIENCE, clusters};
+use redoubt_tests::{binary, eventually};
+use std::process::Command;
+use std::time::Instant;
+
+const PHASES: [&str; 3] = ["without bad hosts", "as they appear", "once they are known"];
+
+#[tokio::test]
+async fn design_4_the_operator_revives_a_server_beside_bad_hosts() {
+    let Some(lab) = Lab::enter() else { return };
+    lab.start_agent(A1, &[]).await;
+    lab.write_members(&[("journal-1", A1)]);
+    // Each phase has its own instance, so no back-off after repeated deaths adds to a delay.
+    let mut declaration = clusters(&[A1]) + "[rules.east]\nmaster = \"east\"\nreplicas = []\n";
+    for n in 0..PHASES.len() {
+        declaration +=
+            &format!("[instances.i{n}]\nrule = \"east\"\ncontainers = 1\njournal = false\nport = 63{n}0\n");
+    }
+    lab.declare(&declaration);
+    let webhook = FakeHost::start(Behaviour::Refuses);
+    lab.write(
+        "webhook",
+        &format!("http://me:hunter2@{}/hunter2?key=hunter2", webhook.address),
+    );
+    // The operator runs in the test's namespace, where the fake hosts are.
+    let flags = "--name op-1 --declaration declaration.toml --members members.toml --bases-dir bases \
+                 --alarm-webhook-file webhook --alarm-webhook-weights low";
+    let operator = lab.spawn(
+        "op-1",
+        Command::new(binary("redoubt-operator")).args(flags.split(' ')),
+    );
+    lab.settled().await;
+    kill_and_await_revival(&lab, 0).await;
+
+    let bad = bad_hosts();
+    declaration += "[clusters.bad.hosts]\n";
+    for (n, host) in bad.iter().enumerate() {
+        declaration += &format!("bad-{n} = \"{}\"\n", host.address);
+    }
+    lab.declare(&declaration);
+    until("a poll of a bad host", || bad[0].accepted() > 0).await;
+    kill_and_await_revival(&lab, 1).await;
+
+    for n in 0..bad.len() {
+        let report = format!("bad-{n}: could not");
+        until(&report, || operator.log().contains(&report)).await;
+    }
+    kill_and_await_revival(&lab, 2).await;
+
+    until("a lost alarm", || {
+        operator.log().contains("an alarm was not delivered: webhook")
+    })
+    .await;
+    assert!(!operator.log().contains("hunter2"));
+}
+
+async fn kill_and_await_revival(lab: &Lab, phase: usize) {
+    let instance = format!("i{phase}");
+    let server = || lab.process(A1, &instance, "server");
+    let began = Instant::now();
+    server().unwrap().kill().await;
+    until("a new server", || server().is_some()).await;
+    println!("from kill to revival, {}: {:.1?}", PHASES[phase], began.elapsed());
+    // The event shows that the operator acted, and not the agent by itself.
+    eventually("the revival's event", PATIENCE, || async {
+        let events = lab.events().await;
+        let is_found = events.iter().any(|event| {
+            event.kind == "revive" && event.subject.contains(&instance) && event.result == "done"
+        });
+        is_found.then_some(()).ok_or(format!("{events:?}"))
+    })
+    .await;
+}

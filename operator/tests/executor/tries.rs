@@ -1,0 +1,77 @@
+//! A command is tried again with longer timeouts, up to its limits.
+
+use super::{finishes, metric, patient, start};
+use redoubt_executor::{Command, ExecutorFlags, Failure, Weight};
+use std::future::{pending, ready};
+use std::time::{Duration, Instant};
+
+fn command(weight: Weight) -> Command {
+    Command::new(weight, "a1", "restart orders")
+}
+
+#[tokio::test]
+async fn design_4_rows_of_tries() {
+    let (reset, refused) = (Failure::Transient("reset".into()), Failure::Refused("no".into()));
+    // The command, how its first three tries fail, and the expected tries and result.
+    let rows = [
+        (command(Weight::Low).once(), &reset, 1, Err(&reset)),
+        (command(Weight::Low), &reset, 3, Err(&reset)),
+        (command(Weight::Normal), &reset, 4, Ok(&())),
+        (command(Weight::Critical), &refused, 1, Err(&refused)),
+    ];
+    let executor = start(&patient());
+    for (command, failure, expected_tries, expected) in rows {
+        let mut tries = 0;
+        let attempt = || {
+            tries += 1;
+            ready(if tries <= 3 { Err(failure.clone()) } else { Ok(()) })
+        };
+        let result = executor.run(command.clone(), attempt).await;
+        assert_eq!(
+            (tries, result.as_ref()),
+            (expected_tries, expected),
+            "{command:?}"
+        );
+    }
+    assert_eq!(metric(&executor, "given_up_total"), 2);
+}
+
+#[tokio::test]
+async fn design_4_a_hung_command_gets_longer_timeouts() {
+    let executor = start(&ExecutorFlags {
+        command_timeout: Duration::from_millis(100),
+        ..patient()
+    });
+    // Load alone can only double a timeout.
+    let third_timeout = Duration::from_millis(225);
+    for (command, runs) in [(command(Weight::Low), 1), (command(Weight::Low).once(), 3)] {
+        let mut last_start = Instant::now();
+        for _ in 0..runs {
+            let hang = || {
+                last_start = Instant::now();
+                pending::<Result<(), Failure>>()
+            };
+            executor.run(command.clone(), hang).await.unwrap_err();
+        }
+        assert!(last_start.elapsed() >= third_timeout, "{command:?}");
+    }
+    assert_eq!(metric(&executor, "timeouts_total"), 6);
+}
+
+#[tokio::test]
+async fn design_4_the_limit_of_time_ends_a_try_and_a_wait() {
+    let executor = start(&ExecutorFlags {
+        command_time_limit: Duration::from_millis(200),
+        command_connections: 1,
+        ..patient()
+    });
+    let hang = |command| executor.run(command, pending::<Result<(), Failure>>);
+    finishes(hang(command(Weight::Low))).await.unwrap_err();
+    tokio::select! {
+        biased;
+        _ = hang(command(Weight::Low).lasting(Duration::from_secs(3600))) => panic!("the long command ended"),
+        result = finishes(hang(command(Weight::Low))) => {
+            assert_eq!(result.unwrap_err().to_string(), "earlier commands still hold all connections");
+        }
+    }
+}

@@ -197,10 +197,13 @@ async fn the_journal_is_trimmed_and_readers_load_the_base() {
     assert_eq!(reader.read(SOON).await.unwrap().len(), 2);
     let read_to = describe(&nodes).await.position.tail;
 
-    for round in 0..6 {
-        let value = round.to_string().repeat(1_000_000);
+    for round in 0..100 {
+        let value = format!("{round:02}").repeat(25_000);
         lease
-            .commit(vec![set("large", &value), ("gone".into(), None)])
+            .commit(vec![
+                set(&format!("large/{}", round % 20), &value),
+                ("gone".into(), None),
+            ])
             .await
             .unwrap();
     }
@@ -242,6 +245,9 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
         let now = nodes.listed(0, JOURNAL).await.unwrap().copy.unwrap().disk_bytes;
         trims += u32::from(now < size);
         size = now;
+        // Nodes rarely look at a journal that only renews. A change of its quota makes them look now.
+        let rate = (1 << 30) + began.elapsed().as_secs();
+        nodes.set_quota(JOURNAL, None, Some(rate)).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

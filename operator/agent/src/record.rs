@@ -100,7 +100,9 @@ impl Record {
             let is_node = |workload: &Workload| matches!(workload.kind, Kind::Node(_));
             let is_allowed = match action {
                 // An equal description repeats the creation, and changes nothing.
-                Action::Apply(new) => is_node(new) && (self.token.is_none() || self.current() == Some(new)),
+                Action::Apply(new) => {
+                    is_node(new) && (self.token <= Some(Token::NONE) || self.current() == Some(new))
+                }
                 Action::Revive { .. } | Action::Restart { .. } => self.current().is_some_and(is_node),
                 Action::Route { .. } | Action::Remove { .. } => false,
             };

@@ -1,1 +1,37 @@
+//! Hosts and descriptions for unit tests.
 
+use crate::render::{Host, Role};
+use redoubt_workload::Workload;
+use serde_json::{Value, json};
+
+pub(crate) fn host(ip: &str) -> Host {
+    let roles = [Role::Replay, Role::Server, Role::Proxy, Role::Node, Role::Etcd];
+    Host {
+        name: "a1".to_owned(),
+        ip: ip.parse().unwrap(),
+        dir: "/d".to_owned(),
+        secrets_dir: "/secrets".to_owned(),
+        programs: roles.map(|role| (role, role.to_string())).into(),
+        tls: [].into(),
+    }
+}
+
+pub(crate) fn tls_host() -> Host {
+    let tls = ["ca", "cert", "key"].map(|file| (format!("cluster-{file}"), format!("/{file}")));
+    Host {
+        tls: tls.into(),
+        ..host("10.0.0.1")
+    }
+}
+
+/// A workload `w` of a kind, with the fields of `changes`.
+pub(crate) fn workload(kind: &str, changes: Value) -> Workload {
+    let mut fields = json!({ "port": 6379, "endpoints": ["j:1"], "listen": "10.0.0.1:7100", "settings": {} });
+    fields
+        .as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().cloned().unwrap());
+    // Each kind ignores the fields of the others.
+    fields["server"] = fields.clone();
+    serde_json::from_value(json!({ "name": "w", "containers": 1, kind: fields })).unwrap()
+}

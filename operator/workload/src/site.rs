@@ -38,8 +38,8 @@ pub struct Token {
 }
 
 impl Token {
-    /// The token of an operator without the lease, which can't be had before the journal runs. It only lets the operator create a
-    /// journal node that the site has never had, or revive or restart one.
+    /// The token of an operator without the lease, which can't be had before the journal runs. It only lets the operator revive or
+    /// restart a journal node, and create or change one for which the site has never seen another token.
     pub const NONE: Token = Token { epoch: 0, task: 0 };
 }
 

@@ -1,1 +1,47 @@
+use super::*;
+use crate::samples::{tls_host, workload};
+use serde_json::json;
 
+#[test]
+fn design_1_a_description_is_accepted_or_refused_with_the_reason() {
+    let mut neighbour = workload("cell", json!({ "port": 7000 }));
+    neighbour.name = "carts".to_owned();
+    let others = [neighbour, workload("cell", json!({}))];
+    #[rustfmt::skip]
+    let rows = [
+        ("cell",  json!({ "config": ["maxmemory 1gb", "save \"\""], "proxy": { "lease-ms": "2s" } }), "accepted"),
+        ("cell",  json!({ "port": 65531 }), "accepted"),
+        ("cell",  json!({ "port": 65532 }), "invalid port 65536"),
+        ("plain", json!({ "port": 0 }), "invalid port 0"),
+        ("cell",  json!({ "port": 6995 }), "accepted"),
+        ("cell",  json!({ "port": 6996 }), "port 7000 belongs to carts"),
+        ("plain", json!({ "port": 7004 }), "port 7004 belongs to carts"),
+        ("cell",  json!({ "endpoints": [] }), "needs the journal's endpoints"),
+        ("cell",  json!({ "endpoints": ["j:1\n"] }), "white space"),
+        ("plain", json!({ "secret": "../key" }), "not a valid name"),
+        ("plain", json!({ "addresses": [{ "ip": "10.0.0.9", "prefix": 33 }] }), "can't be a virtual IP"),
+        ("plain", json!({ "config": [" SlaveOf no one"] }), "slaveof can't be set"),
+        ("plain", json!({ "config": ["\"port\" 1"] }), "line 1 must be one directive"),
+        ("plain", json!({ "config": ["hz 5", "hz 5\nport 1"] }), "line 2 must be one directive"),
+        ("plain", json!({ "config": ["include other.conf"] }), "include can't be set"),
+        ("plain", json!({ "config": ["requirepass hunter2"] }), "requirepass can't be set"),
+        ("cell",  json!({ "config": ["bind 0.0.0.0"] }), "bind can't be set"),
+        ("cell",  json!({ "proxy": { "upstream": "x:1" } }), "upstream can't be set"),
+        ("cell",  json!({ "proxy": { "name=b": "" } }), "not the name of a flag"),
+        ("cell",  json!({ "replay": { "fold-dir": "/x" } }), "fold-dir can't be set"),
+        ("cell",  json!({ "replay": { "archive": "hunter2\n" } }), "control character"),
+        ("node",  json!({ "listen": "7100" }), "no address"),
+        ("node",  json!({}), "its own cluster-cert"),
+        ("node",  json!({ "settings": { "cluster-cert": "/c", "cluster-key": "/k" } }), "accepted"),
+        ("etcd",  json!({ "settings": { "data-dir": "/x" } }), "data-dir can't be set"),
+        ("etcd",  json!({ "settings": { "name": "x" } }), "name can't be set"),
+    ];
+    for (kind, changes, expected) in rows {
+        let result = check(&tls_host(), &workload(kind, changes.clone()), &others);
+        let verdict = result.err().unwrap_or("accepted".to_owned());
+        assert!(
+            verdict.contains(expected) && !verdict.contains("hunter2"),
+            "{kind} {changes}: {verdict}"
+        );
+    }
+}

@@ -1,1 +1,116 @@
+use super::*;
+use crate::render::render;
+use crate::samples::{tls_host, workload};
+use serde_json::json;
 
+const HIGHEST: Token = Token { epoch: 5, task: 5 };
+
+fn running(kind: &str) -> Record {
+    let workload = workload(kind, json!({}));
+    Record {
+        token: Some(HIGHEST),
+        started: Some(render(&tls_host(), &workload)),
+        workload: Some(workload),
+        goal: Goal::Run,
+        incarnation: "now".to_owned(),
+    }
+}
+
+#[test]
+fn design_1_an_action_changes_the_record_once_or_is_refused() {
+    let (unknown, cell, node) = (Record::default(), running("cell"), running("node"));
+    let [restarting, removing] = [Goal::Restart, Goal::Remove].map(|goal| Record {
+        goal,
+        ..running("node")
+    });
+    let founder = Record {
+        token: Some(Token::NONE),
+        ..running("node")
+    };
+    let removed = removing.after_removal();
+    let [old_task, old_epoch, newer, none] =
+        [(5, 4), (4, 9), (6, 1), (0, 0)].map(|(epoch, task)| Token { epoch, task });
+    let apply = |kind| Action::Apply(workload(kind, json!({})));
+    let move_node = || Action::Apply(workload("node", json!({ "listen": "j:2" })));
+    let revive = || Action::Revive { workload: "w".into() };
+    let remove = || Action::Remove { workload: "w".into() };
+    let route = Action::Route {
+        workload: "w".into(),
+        master: "b1".into(),
+    };
+    let restart = |container: &str, incarnation: &str| Action::Restart {
+        workload: "w".into(),
+        container: container.into(),
+        incarnation: incarnation.into(),
+    };
+    #[rustfmt::skip]
+    let rows = [
+        (&unknown,    newer,     apply("cell"),         "Run"),
+        (&unknown,    newer,     revive(),              "has no workload"),
+        (&unknown,    newer,     remove(),              "absent"),
+        (&cell,       newer,     apply("plain"),        "kind of w can't change"),
+        (&cell,       newer,     route,                 "Run"),
+        (&cell,       HIGHEST,   remove(),              "Remove"),
+        (&cell,       old_task,  remove(),              "outdated"),
+        (&cell,       old_epoch, revive(),              "outdated"),
+        (&cell,       newer,     restart("a1", "now"),  "Restart"),
+        (&cell,       newer,     restart("a1", "past"), "Run"),
+        (&cell,       newer,     restart("a2", "now"),  "has no container"),
+        (&restarting, newer,     move_node(),           "Restart"),
+        (&restarting, newer,     remove(),              "Remove"),
+        (&removing,   newer,     restart("a1", "now"),  "has no workload"),
+        (&removing,   newer,     apply("node"),         "later"),
+        (&removed,    old_task,  apply("node"),         "outdated"),
+        (&removed,    newer,     apply("plain"),        "Run"),
+        (&unknown,    none,      apply("node"),         "Run"),
+        (&unknown,    none,      apply("etcd"),         "needs the lease"),
+        (&removed,    none,      apply("node"),         "needs the lease"),
+        (&founder,    none,      move_node(),           "Run"),
+        (&node,       none,      move_node(),           "needs the lease"),
+        (&node,       none,      remove(),              "needs the lease"),
+        (&node,       none,      revive(),              "Run"),
+        (&node,       none,      restart("a1", "now"),  "Restart"),
+        (&cell,       none,      revive(),              "needs the lease"),
+    ];
+    for (row, (record, token, action, expected)) in rows.into_iter().enumerate() {
+        let outcome = match record.after_action("a1", token, &action) {
+            Ok(next) => {
+                assert!(
+                    next.token >= record.token && next.token >= Some(token),
+                    "row {row}"
+                );
+                assert_eq!(
+                    next.after_action("a1", token, &action).as_ref(),
+                    Ok(&next),
+                    "row {row}, repeated"
+                );
+                next.workload
+                    .map_or("absent".to_owned(), |_| format!("{:?}", next.goal))
+            }
+            Err(Failure::Transient(_)) => "later".to_owned(),
+            Err(Failure::Refused(why)) => why,
+        };
+        assert!(outcome.contains(expected), "row {row}: {outcome}");
+    }
+}
+
+#[test]
+fn design_1_a_revived_process_gets_the_new_description_if_it_fits_the_others() {
+    let settings = json!({ "proxy": { "lease-ms": "2s" }, "config": ["hz 5"] });
+    for (changes, is_renewed) in [
+        (settings, true),
+        (json!({ "port": 7000 }), false),
+        (json!({ "secret": "s" }), false),
+    ] {
+        let mut record = running("cell");
+        let wanted = render(&tls_host(), &workload("cell", changes));
+        let mut expected = record.started.clone().unwrap();
+        if is_renewed {
+            expected
+                .processes
+                .insert(Role::Proxy, wanted.processes[&Role::Proxy].clone());
+        }
+        record.start_part(wanted, &[Role::Proxy]);
+        assert_eq!(record.started, Some(expected));
+    }
+}

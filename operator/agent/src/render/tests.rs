@@ -1,1 +1,62 @@
+use super::*;
+use crate::samples::{host, tls_host, workload};
+use serde_json::{Value, json};
 
+fn virtual_ip(ip: &str) -> Value {
+    json!({ "addresses": [{ "ip": ip, "prefix": 24 }] })
+}
+
+#[test]
+fn design_1_a_description_becomes_flags_and_directives() {
+    let (lan, shared, six, tls) = (host("10.0.0.1"), host("127.0.0.9"), host("fd00::1"), tls_host());
+    #[rustfmt::skip]
+    let rows = [
+        (&lan,    "cell",  json!({}), Role::Proxy, "--listen=10.0.0.1:6379"),
+        (&lan,    "cell",  json!({}), Role::Replay, "--listen=127.0.0.1:6381"),
+        (&shared, "cell",  json!({}), Role::Server, "replicaof 127.0.0.9 6381"),
+        (&six,    "cell",  json!({}), Role::Proxy, "--advertise=[fd00::1]:6379"),
+        (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=0.0.0.0:6379"),
+        (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Server, "bind 127.0.0.1"),
+        (&lan,    "cell",  virtual_ip("fd00::9"), Role::Proxy, "--listen=[::]:6379"),
+        (&six,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=[::]:6379"),
+        (&lan,    "cell",  json!({ "secret": "s" }), Role::Proxy, "--upstream-password-file=/secrets/s"),
+        (&lan,    "cell",  json!({ "proxy": { "proxy-protocol": "true" } }), Role::Proxy, "--proxy-protocol"),
+        (&lan,    "cell",  json!({ "config": ["loadmodule \"/a b.so\" x"] }), Role::Replay, "--redis-module=/a b.so"),
+        (&tls,    "cell",  json!({}), Role::Proxy, "--peer-listen=10.0.0.1:6383"),
+        (&lan,    "plain", json!({}), Role::Server, "bind 10.0.0.1"),
+        (&lan,    "plain", virtual_ip("fd00::9"), Role::Server, "bind 0.0.0.0 ::"),
+        (&lan,    "plain", virtual_ip("fd00::9"), Role::Server, "replica-announce-ip 10.0.0.1"),
+        (&tls,    "node",  json!({ "settings": { "cluster-key": "/own" } }), Role::Node, "--cluster-key=/own"),
+        (&lan,    "etcd",  json!({}), Role::Etcd, "--data-dir=/d/workloads/w/data"),
+    ];
+    for (host, kind, changes, role, expected) in rows {
+        let rendering = render(host, &workload(kind, changes));
+        let Invocation { command, config } = &rendering.processes[&role];
+        let key = expected.split([' ', '=']).next();
+        let found: Vec<_> = command
+            .iter()
+            .chain(config)
+            .filter(|word| word.split([' ', '=']).next() == key)
+            .collect();
+        assert_eq!(found, [expected], "{rendering:?}");
+    }
+    assert!(!format!("{:?}", render(&tls, &workload("etcd", json!({})))).contains("cluster-"));
+}
+
+#[test]
+fn design_1_only_some_changes_need_a_restart() {
+    #[rustfmt::skip]
+    let rows = [
+        ("cell",  virtual_ip("10.0.0.8"), virtual_ip("10.0.0.9"), false),
+        ("cell",  json!({}), virtual_ip("10.0.0.9"), true),
+        ("plain", virtual_ip("10.0.0.8"), virtual_ip("fd00::9"), true),
+        ("plain", json!({}), json!({ "endpoints": ["k:1"] }), false),
+        ("cell",  json!({}), json!({ "endpoints": ["k:1"] }), true),
+        ("plain", json!({}), json!({ "secret": "s" }), true),
+    ];
+    for (kind, before, after, expected) in rows {
+        let [old, new] =
+            [&before, &after].map(|changes| render(&tls_host(), &workload(kind, changes.clone())));
+        assert_eq!(old != new, expected, "{kind}: {before} to {after}");
+    }
+}

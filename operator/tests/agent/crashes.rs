@@ -1,0 +1,162 @@
+//! The agent dies, or can't use its directory.
+
+use super::harness::*;
+use crate::lab::{PATIENCE, isolated, setting};
+use redoubt_executor::Weight;
+use redoubt_tests::Dice;
+use redoubt_workload::{Site, Status, Token};
+use rustix::process::Signal;
+use std::fs;
+use std::time::Duration;
+
+#[tokio::test]
+async fn design_1_the_next_agent_adopts_what_runs_starts_the_rest_and_knows_the_tokens() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let agent = host.start(&[]).await;
+    host.perform(plain("old", &[])).await;
+    host.perform(remove("old")).await;
+    host.removed("old").await;
+    host.perform(plain("cache", &[])).await;
+    host.running("cache").await;
+    host.perform(plain("cache", &["hz 5"])).await;
+    let (before, pid) = (host.running("cache").await, host.pid("cache", "server"));
+
+    agent.kill().await;
+    assert!(host.start(&[]).await.stop().await.success());
+    let agent = host.start(&[]).await;
+    assert_eq!(host.container("cache").await.unwrap(), before);
+    assert_eq!(host.pid("cache", "server"), pid);
+    for late in [etcd("old"), remove("cache")] {
+        assert_refused(
+            host.site
+                .perform(Token { epoch: 1, task: 1 }, Weight::Normal, &late)
+                .await,
+            "outdated",
+        );
+    }
+    host.signal("cache", "server", Signal::KILL);
+    host.ended("cache", "server has ended").await;
+
+    agent.kill().await;
+    let _agent = host.start(&[]).await;
+    assert!(!matches!(
+        host.container("cache").await.unwrap().status,
+        Status::Ended(_)
+    ));
+    let after = host.running("cache").await;
+    assert!(before.outdated && !after.outdated && after.incarnation != before.incarnation);
+}
+
+#[tokio::test]
+async fn design_1_stuck_workloads_delay_no_other_and_the_next_agent_finishes_their_tasks() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let deaf = fake_etcd(&scratch, "trap '' TERM; touch deaf; exec sleep 1000");
+    let agent = host.start(&[&deaf, "--stop-timeout=1h"]).await;
+    for name in ["stays", "goes"] {
+        host.perform(etcd(name)).await;
+        wait_for("the trap", || host.file(name, "deaf").exists()).await;
+    }
+    let before = host.running("stays").await;
+    let pids = ["stays", "goes"].map(|name| host.pid(name, "etcd"));
+    host.perform(restart("stays", &before)).await;
+    host.perform(remove("goes")).await;
+
+    host.perform(plain("cache", &[])).await;
+    redis(1, &["ping"], "PONG").await;
+    for name in ["stays", "goes"] {
+        assert_eq!(
+            host.container(name).await.unwrap().status,
+            Status::Pending("stopping etcd".to_owned())
+        );
+    }
+
+    agent.kill().await;
+    let _agent = host.start(&[&deaf, "--stop-timeout=100ms"]).await;
+    assert_ne!(host.running("stays").await.incarnation, before.incarnation);
+    host.removed("goes").await;
+    for pid in pids {
+        wait_for_end(pid).await;
+    }
+}
+
+#[tokio::test]
+async fn design_1_a_crash_at_any_point_loses_no_action_and_doubles_no_process() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    // The lock is outside the workload's directory, so it also catches a process that outlives a removal.
+    let script = format!("cd {scratch:?}; exec 9>lock; flock --nonblock 9 || touch doubled; exec sleep 1000");
+    let etcd_flag = fake_etcd(&scratch, &script);
+    let mut dice = Dice::new(setting("AGENT_SEED", 1), 0);
+    let mut agent = host.start(&[&etcd_flag]).await;
+    let mut before = None;
+    for _ in 0..setting("AGENT_ROUNDS", 40) {
+        let action = match &before {
+            None => etcd("member"),
+            Some(_) if dice.roll(3) == 0 => remove("member"),
+            Some(container) => restart("member", container),
+        };
+        host.perform(action.clone()).await;
+        let scale = 500 << dice.roll(7);
+        std::thread::sleep(Duration::from_micros(dice.roll(scale)));
+        agent.kill().await;
+        agent = host.start(&[&etcd_flag]).await;
+        let after = if action == remove("member") {
+            host.removed("member").await;
+            None
+        } else {
+            let container = host.running("member").await;
+            let program = format!("/proc/{}/comm", host.pid("member", "etcd"));
+            wait_for("the lock", || {
+                fs::read_to_string(&program).is_ok_and(|name| name == "sleep\n")
+            })
+            .await;
+            Some(container)
+        };
+        assert_ne!(after, before);
+        assert!(!scratch.join("doubled").exists(), "after {action:?}");
+        before = after;
+    }
+}
+
+#[tokio::test]
+async fn design_1_a_program_never_runs_without_its_pid_file() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let _agent = host
+        .start(&[&fake_etcd(&scratch, "touch ran; exec sleep 1000")])
+        .await;
+    // A directory in its place makes the write fail.
+    fs::create_dir_all(host.file("member", "etcd.pid")).unwrap();
+    host.perform(etcd("member")).await;
+    host.ended("member", "etcd can't start: write").await;
+    assert!(!host.file("member", "ran").exists());
+    fs::remove_dir(host.file("member", "etcd.pid")).unwrap();
+    wait_for("the start", || host.file("member", "ran").exists()).await;
+}
+
+#[tokio::test]
+async fn design_1_an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let fails_with = async |reason| {
+        assert_eq!(host.spawn(&[], &[]).ends(PATIENCE).await.code(), Some(1));
+        assert!(
+            fs::read_to_string(scratch.join("a1.log"))
+                .unwrap()
+                .contains(reason),
+            "{reason}"
+        );
+    };
+    let agent = host.start(&[]).await;
+    fails_with("another agent uses this directory").await;
+    agent.kill().await;
+    for (content, reason) in [
+        (r#"{"format":2}"#, "cache.json: it has format 2"),
+        ("{", "cache.json: EOF"),
+    ] {
+        fs::write(host.dir.join("records/cache.json"), content).unwrap();
+        fails_with(reason).await;
+    }
+}

@@ -1,0 +1,227 @@
+//! An agent, its client, and descriptions to give it.
+
+use crate::lab::PATIENCE;
+use redoubt_agent::{AgentSite, Agents};
+use redoubt_env::Env;
+use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
+use redoubt_security::{ClusterTls, Reloads};
+use redoubt_tests::{Program, eventually};
+use redoubt_workload::{Action, Container, Site, Status, Token};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The host `aN`, whose agent listens at 127.0.1.N:7500.
+pub(super) struct Host {
+    pub(super) dir: PathBuf,
+    pub(super) site: AgentSite,
+    name: String,
+    address: String,
+    tasks: AtomicU64,
+}
+
+impl Host {
+    pub(super) fn new(scratch: &Path, number: u8) -> Host {
+        Host::with_tls(scratch, number, &ClusterTls::default())
+    }
+
+    /// `tls` is the client's certificate.
+    pub(super) fn with_tls(scratch: &Path, number: u8, tls: &ClusterTls) -> Host {
+        let (name, address) = (format!("a{number}"), format!("127.0.1.{number}:7500"));
+        Host {
+            dir: scratch.join(&name),
+            site: site(&name, &address, tls),
+            name,
+            address,
+            tasks: AtomicU64::new(1),
+        }
+    }
+
+    pub(super) fn spawn(&self, variables: &[(&'static str, String)], flags: &[&str]) -> Program {
+        let own = [
+            "--name",
+            &self.name,
+            "--listen",
+            &self.address,
+            "--dir",
+            self.dir.to_str().unwrap(),
+        ];
+        Program::start_in(
+            variables,
+            "redoubt-agent",
+            &[&own, flags].concat(),
+            &self.dir.with_extension("log"),
+        )
+    }
+
+    pub(super) async fn start(&self, flags: &[&str]) -> Program {
+        let agent = self.spawn(&[], flags);
+        self.answers().await;
+        agent
+    }
+
+    pub(super) async fn answers(&self) {
+        eventually("the agent's answer", PATIENCE, || self.site.observe()).await;
+    }
+
+    /// Performs an action with the next token.
+    pub(super) async fn attempt(&self, action: &Action) -> Result<(), Failure> {
+        let task = self.tasks.fetch_add(1, Ordering::Relaxed);
+        self.site
+            .perform(Token { epoch: 1, task }, Weight::Normal, action)
+            .await
+    }
+
+    pub(super) async fn perform(&self, action: Action) {
+        self.attempt(&action).await.unwrap();
+    }
+
+    /// The first answer that arrives. On a starved machine a single poll can time out.
+    pub(super) async fn container(&self, name: &str) -> Option<Container> {
+        let all = eventually("the agent's answer", PATIENCE, || self.site.observe()).await;
+        all.into_iter()
+            .find(|one| one.workload.name == name)?
+            .containers
+            .pop()
+    }
+
+    pub(super) async fn until(&self, name: &str, holds: impl Fn(&Container) -> bool) -> Container {
+        eventually(&format!("the expected state of {name}"), PATIENCE, || async {
+            match self.container(name).await {
+                Some(container) if holds(&container) => Ok(container),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await
+    }
+
+    pub(super) async fn running(&self, name: &str) -> Container {
+        self.until(name, |container| container.status == Status::Running)
+            .await
+    }
+
+    pub(super) async fn ended(&self, name: &str, reason: &str) -> Container {
+        self.until(
+            name,
+            |container| matches!(&container.status, Status::Ended(why) if why.contains(reason)),
+        )
+        .await
+    }
+
+    pub(super) async fn removed(&self, name: &str) {
+        eventually("the removal", PATIENCE, || async {
+            self.container(name)
+                .await
+                .map_or(Ok(()), |left| Err(format!("{left:?}")))
+        })
+        .await;
+        assert!(!self.file(name, "").exists());
+    }
+
+    pub(super) fn file(&self, name: &str, file: &str) -> PathBuf {
+        self.dir.join("workloads").join(name).join(file)
+    }
+
+    pub(super) fn pid(&self, name: &str, process: &str) -> i32 {
+        let line = fs::read_to_string(self.file(name, &format!("{process}.pid"))).unwrap();
+        line.split(' ').next().unwrap().parse().unwrap()
+    }
+
+    pub(super) fn signal(&self, name: &str, process: &str, signal: Signal) {
+        kill_process(Pid::from_raw(self.pid(name, process)).unwrap(), signal).unwrap();
+    }
+}
+
+pub(super) fn site(name: &str, address: &str, tls: &ClusterTls) -> AgentSite {
+    let env = Env::real();
+    let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
+    Agents::new(&env, &executor, tls, &Reloads::default())
+        .unwrap()
+        .site(name, address)
+}
+
+pub(super) fn apply(name: &str, kind: &str, fields: Value) -> Action {
+    Action::Apply(serde_json::from_value(json!({ "name": name, "containers": 1, kind: fields })).unwrap())
+}
+
+/// A plain server on port 6379.
+pub(super) fn plain(name: &str, config: &[&str]) -> Action {
+    apply(
+        name,
+        "plain",
+        json!({ "port": 6379, "endpoints": [], "config": config }),
+    )
+}
+
+pub(super) fn etcd(name: &str) -> Action {
+    apply(name, "etcd", json!({ "settings": {} }))
+}
+
+pub(super) fn revive(name: &str) -> Action {
+    Action::Revive {
+        workload: name.to_owned(),
+    }
+}
+
+pub(super) fn restart(name: &str, container: &Container) -> Action {
+    Action::Restart {
+        workload: name.to_owned(),
+        container: container.name.clone(),
+        incarnation: container.incarnation.clone(),
+    }
+}
+
+pub(super) fn remove(name: &str) -> Action {
+    Action::Remove {
+        workload: name.to_owned(),
+    }
+}
+
+/// Writes a shell script that stands in for etcd, and returns the agent's flag for it.
+pub(super) fn fake_etcd(scratch: &Path, script: &str) -> String {
+    let path = scratch.join("etcd");
+    fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    format!("--etcd={}", path.display())
+}
+
+/// Repeats `redis-cli ARGS` against port 6379 of a host until its output contains `expected`.
+pub(super) async fn redis(host: u8, args: &[&str], expected: &str) {
+    eventually(&format!("{expected:?} from {args:?}"), PATIENCE, || async {
+        let mut cli = tokio::process::Command::new("timeout");
+        let output = cli
+            .args(["10", "redis-cli", "-h", &format!("127.0.1.{host}")])
+            .args(args)
+            .output()
+            .await
+            .unwrap();
+        let is_expected = String::from_utf8_lossy(&output.stdout).contains(expected);
+        is_expected.then_some(()).ok_or(format!("{output:?}"))
+    })
+    .await;
+}
+
+pub(super) async fn wait_for(what: &str, holds: impl Fn() -> bool) {
+    eventually(what, PATIENCE, || async {
+        holds().then_some(()).ok_or("not yet")
+    })
+    .await;
+}
+
+pub(super) async fn wait_for_end(pid: i32) {
+    wait_for("the end of a process", || {
+        !Path::new(&format!("/proc/{pid}")).exists()
+    })
+    .await;
+}
+
+#[track_caller]
+pub(super) fn assert_refused(result: Result<(), Failure>, reason: &str) {
+    assert!(
+        matches!(&result, Err(Failure::Refused(why)) if why.contains(reason)),
+        "{result:?}"
+    );
+}

@@ -1,0 +1,170 @@
+//! What the agent does with processes while it runs.
+
+use super::harness::*;
+use crate::lab::isolated;
+use redoubt_tests::{Scrape, binary};
+use redoubt_workload::Status;
+use rustix::process::Signal;
+use serde_json::json;
+use std::fs;
+
+#[tokio::test]
+async fn design_1_a_plain_server_is_changed_restarted_revived_and_removed() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let _agent = host.start(&["--metrics=127.0.1.1:9100"]).await;
+    host.perform(plain("cache", &[])).await;
+    let first = host.running("cache").await;
+    assert_eq!(first.address.as_deref(), Some("127.0.1.1:6379"));
+    redis(1, &["set", "k", "lost"], "READONLY").await;
+    redis(1, &["replicaof", "no", "one"], "OK").await;
+    redis(1, &["set", "k", "kept"], "OK").await;
+    redis(1, &["config", "rewrite"], "OK").await;
+
+    host.signal("cache", "server", Signal::KILL);
+    host.ended("cache", "server was killed by signal 9").await;
+    host.perform(revive("cache")).await;
+    assert!(!matches!(
+        host.container("cache").await.unwrap().status,
+        Status::Ended(_)
+    ));
+    let second = host.running("cache").await;
+    assert_ne!(second.incarnation, first.incarnation);
+    redis(1, &["set", "k", "lost"], "READONLY").await;
+
+    // Neither a change nor a late restart touches the process.
+    host.perform(plain("cache", &["maxmemory 77000000"])).await;
+    host.perform(restart("cache", &first)).await;
+    let changed = host.container("cache").await.unwrap();
+    assert!(
+        changed.outdated && changed.status == Status::Running && changed.incarnation == second.incarnation
+    );
+
+    host.signal("cache", "server", Signal::STOP);
+    host.perform(restart("cache", &second)).await;
+    assert!(!host.running("cache").await.outdated);
+    assert!(
+        fs::read_to_string(host.file("cache", "server.log"))
+            .unwrap()
+            .contains("Received SIGTERM")
+    );
+    redis(1, &["config", "get", "maxmemory"], "77000000").await;
+    redis(1, &["get", "k"], "kept").await;
+
+    let metrics = Scrape::of("127.0.1.1:9100").await.unwrap();
+    assert_eq!(
+        metrics.value("redoubt_agent_workload_running{workload=\"cache\"}"),
+        1.0
+    );
+    assert_eq!(metrics.value("redoubt_agent_process_failures_total"), 1.0);
+
+    let pid = host.pid("cache", "server");
+    host.perform(remove("cache")).await;
+    host.removed("cache").await;
+    wait_for_end(pid).await;
+    assert!(!host.dir.join("aside").exists());
+}
+
+#[tokio::test]
+async fn design_1_a_process_that_cannot_start_says_why_and_a_new_description_cures_it() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let _agent = host
+        .start(&["--etcd=no-such-etcd", "--secrets-dir", scratch.to_str().unwrap()])
+        .await;
+    let node = json!({ "listen": "127.0.1.1:7100", "settings": { "colour": "red" } });
+    let locked = json!({ "port": 6380, "endpoints": [], "secret": "missing" });
+    for (name, action, reason) in [
+        (
+            "cache",
+            plain("cache", &["colour red"]),
+            "server exited with code 1 (last log line: Bad directive",
+        ),
+        (
+            "node",
+            apply("node", "node", node),
+            "unexpected argument '--colour'",
+        ),
+        ("etcd", etcd("etcd"), "can't run no-such-etcd"),
+        (
+            "locked",
+            apply("locked", "plain", locked),
+            "server can't start: read the secret",
+        ),
+    ] {
+        host.perform(action).await;
+        assert!(!host.ended(name, reason).await.has_data);
+    }
+    host.perform(plain("cache", &[])).await;
+    redis(1, &["ping"], "PONG").await;
+}
+
+#[tokio::test]
+async fn design_1_a_member_restarts_unasked_and_its_data_is_moved_aside() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let _agent = host.start(&[]).await;
+    host.perform(etcd("etcd-1")).await;
+    let first = host.until("etcd-1", |container| container.has_data).await;
+
+    host.signal("etcd-1", "etcd", Signal::STOP);
+    fs::rename(host.file("etcd-1", "data"), scratch.join("lost")).unwrap();
+    host.until("etcd-1", |container| !container.has_data).await;
+    host.signal("etcd-1", "etcd", Signal::KILL);
+    host.until("etcd-1", |container| {
+        container.has_data && container.incarnation != first.incarnation
+    })
+    .await;
+
+    host.perform(remove("etcd-1")).await;
+    host.removed("etcd-1").await;
+    let aside = fs::read_dir(host.dir.join("aside"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
+    assert!(aside.path().join("data/member/wal").exists());
+}
+
+#[tokio::test]
+async fn design_1_a_process_inherits_no_privilege_has_a_bounded_log_and_leaves_no_child() {
+    let Some(scratch) = isolated() else { return };
+    let host = Host::new(&scratch, 1);
+    let script =
+        "sleep 1000 & echo $! >child; env >seen; cat /proc/$$/status >>seen; head -c 9000000 /dev/zero; wait";
+    let _agent = tokio::process::Command::new("setpriv")
+        .args(["--inh-caps=+net_admin", "--ambient-caps=+net_admin"])
+        .arg(binary("redoubt-agent"))
+        .args([
+            "--name=a1",
+            "--listen=127.0.1.1:7500",
+            "--log-level=error",
+            &fake_etcd(&scratch, script),
+        ])
+        .env_clear()
+        .env("REDOUBT_AGENT_DIR", &host.dir)
+        .env("NOTIFY_SOCKET", scratch.join("notify"))
+        .env("AWS_REGION", "north")
+        .spawn()
+        .unwrap();
+    host.answers().await;
+    host.perform(etcd("noisy")).await;
+
+    wait_for("the rotation", || host.file("noisy", "etcd.log.1").exists()).await;
+    let size = |file| host.file("noisy", file).metadata().unwrap().len();
+    assert!(size("etcd.log") < 1 << 20 && size("etcd.log.1") == 8 << 20);
+    let read = |file| fs::read_to_string(host.file("noisy", file)).unwrap();
+    let seen = read("seen");
+    assert!(
+        seen.contains("AWS_REGION=north") && seen.contains("CapAmb:\t0000000000000000"),
+        "{seen}"
+    );
+    assert!(
+        !seen.contains("REDOUBT_") && !seen.contains("NOTIFY_SOCKET"),
+        "{seen}"
+    );
+
+    let child = read("child").trim().parse().unwrap();
+    host.signal("noisy", "etcd", Signal::KILL);
+    wait_for_end(child).await;
+}

@@ -1,0 +1,123 @@
+//! The systemd runner, on a Debian system that boots in namespaces.
+
+use super::harness::*;
+use super::machine::{Machine, System};
+use redoubt_tests::binary;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use serde_json::json;
+use std::fs;
+use std::os::fd::AsFd;
+
+/// systemd would expand these characters if the agent did not escape them.
+const SCRATCH: &str = "/srv/a %n ${HOME}";
+
+#[tokio::test]
+async fn design_1_each_process_is_a_unit_of_the_system_or_of_the_agents_user() {
+    let system = System::unpack();
+    for program in ["redoubt-agent", "redoubt-proxy", "redoubt-replay"] {
+        fs::copy(binary(program), system.path("/usr/bin").join(program)).unwrap();
+    }
+    let machine = Machine::boot(&system);
+    // From here on this thread sees only the machine's loopback interface.
+    let network = fs::File::open(format!("/proc/{}/ns/net", machine.pid())).unwrap();
+    move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+    machine.run(&format!("mkdir -m 777 '{SCRATCH}' && useradd --uid 1500 redoubt"));
+    exercise(&machine, 1, "root", "systemctl").await;
+
+    // This system lacks libpam-systemd, which sets the variable.
+    machine.write(
+        "/usr/lib/systemd/system/user@.service.d/test.conf",
+        "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n",
+    );
+    machine.run("systemctl daemon-reload && loginctl enable-linger redoubt && systemctl start user@1500");
+    exercise(
+        &machine,
+        2,
+        "redoubt",
+        "XDG_RUNTIME_DIR=/run/user/1500 setpriv --reuid=1500 systemctl --user",
+    )
+    .await;
+}
+
+async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
+    let host = Host::new(&machine.path(SCRATCH), number);
+    let agent = format!("redoubt-agent-{number}");
+    machine.write(
+        "/etc/agent.toml",
+        &format!(
+            "[agent]\nname = 'a{number}'\nlisten = '127.0.1.{number}:7500'\ndir = '{SCRATCH}/a{number}'"
+        ),
+    );
+    // This returns once the agent has said that it is ready.
+    machine.run(&format!(
+        "systemd-run --unit={agent} --uid={user} -E XDG_RUNTIME_DIR=/run/user/1500 -p Type=notify -p WatchdogSec=20 \
+         redoubt-agent --config=/etc/agent.toml --runner=systemd"
+    ));
+    let unit = |process: &str| format!("redoubt.a{number}.orders-{process}.service");
+    let pids = || {
+        ["replay", "server", "proxy"].map(|process| {
+            let pid = machine.run(&format!("{systemctl} show -P MainPID {}", unit(process)));
+            assert_eq!(pid, host.pid("orders", process).to_string());
+            pid
+        })
+    };
+    // The processes wait for this journal, which does not exist.
+    let cell = |line: &str| {
+        apply(
+            "orders",
+            "cell",
+            json!({ "server": { "port": 6379, "endpoints": ["127.0.1.9:7100"], "config": [line] } }),
+        )
+    };
+
+    host.perform(cell("colour red")).await;
+    host.ended(
+        "orders",
+        "server exited with code 1 (last log line: Bad directive",
+    )
+    .await;
+    host.perform(cell("hz 17")).await;
+    redis(number, &["-p", "6380", "config", "get", "hz"], "17").await;
+    let (first, first_pids) = (host.running("orders").await, pids());
+    assert_eq!(machine.run(&format!("ps -o user= {}", first_pids[1])), user);
+
+    machine.run(&format!("systemctl restart {agent}"));
+    let last_report = format!("systemctl show -P WatchdogTimestampMonotonic {agent}");
+    let first_report: u64 = machine.run(&last_report).parse().unwrap();
+    assert_eq!(host.container("orders").await.unwrap(), first);
+    machine.run(&format!("kill -9 {}", first_pids[2]));
+    host.ended("orders", "proxy was killed by signal 9").await;
+    host.perform(revive("orders")).await;
+    assert_eq!(host.running("orders").await, first);
+    assert_eq!(pids()[..2], first_pids[..2]);
+
+    // Another port changes the units' command lines.
+    host.perform(apply(
+        "orders",
+        "cell",
+        json!({ "server": { "port": 7000, "endpoints": ["127.0.1.9:7100"] } }),
+    ))
+    .await;
+    host.perform(restart("orders", &first)).await;
+    assert!(!host.running("orders").await.outdated);
+    for pid in pids() {
+        machine
+            .until(&format!("grep -c :700 /proc/{pid}/cmdline"), "1")
+            .await;
+    }
+
+    host.perform(remove("orders")).await;
+    host.removed("orders").await;
+    assert_eq!(
+        machine.run(&format!(
+            "{systemctl} list-units --all --no-legend 'redoubt.*'; find /run -name 'redoubt.*'"
+        )),
+        ""
+    );
+    machine
+        .until(
+            &format!("echo $(($({last_report}) > {first_report} + 1000000))"),
+            "1",
+        )
+        .await;
+}

@@ -1,1 +1,131 @@
-//! SKELETON
+//! The virtual IP follows the master: real agents, cells and Sentinels in the lab. The tables of rows are in `redoubt-vip`.
+
+mod cells;
+mod host;
+mod sentinels;
+mod workloads;
+
+use crate::lab::{CLIENT, EAST, Host, Lab, PATIENCE, Process, output_of};
+use redis::aio::MultiplexedConnection;
+use redoubt_tests::{binary, eventually};
+use std::ffi::OsStr;
+use std::time::{Duration, Instant};
+
+const IPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
+const ADDRESSES: [&str; 2] = ["10.77.0.100:6379", "[fd77::100]:6379"];
+/// The journal nodes run in the west.
+const ENDPOINTS: &str = "10.77.0.21:7100,10.77.0.22:7100,10.77.0.23:7100";
+/// An address that nobody renews is gone after this.
+const LONGER_THAN_A_LIFETIME: Duration = Duration::from_millis(3500);
+
+/// The flag that makes both addresses follow `master`.
+fn following(master: &str) -> String {
+    format!("--virtual-ip={master}=10.77.0.100/24,{master}=fd77::100/64")
+}
+
+fn start(lab: &Lab, host: Host, role: &str, program: impl AsRef<OsStr>, words: &str) -> Process {
+    lab.spawn(
+        &format!("{role}-{host}"),
+        host.command(program).args(words.split_whitespace()),
+    )
+}
+
+fn start_node(lab: &Lab, host: Host) -> Process {
+    let words = format!("--name {host} --listen {} --dir node-{host}", host.at(7100));
+    start(lab, host, "node", binary("redoubt-journal"), &words)
+}
+
+async fn start_journal(lab: &Lab) -> [Process; 3] {
+    let nodes = crate::lab::WEST.map(|host| start_node(lab, host));
+    for endpoint in ENDPOINTS.split(',') {
+        eventually("a node's start", PATIENCE, || CLIENT.tcp(endpoint)).await;
+    }
+    redoubt("bootstrap");
+    nodes
+}
+
+fn redoubt(words: &str) {
+    let mut command = CLIENT.command(binary("redoubt"));
+    output_of(command.env("REDOUBT_ENDPOINTS", ENDPOINTS).args(words.split(' ')));
+}
+
+fn client() -> redoubt_client::Client {
+    let config = redoubt_client::ClientConfig {
+        endpoints: ENDPOINTS.split(',').map(str::to_owned).collect(),
+        journal: Default::default(),
+        cluster: None,
+    };
+    redoubt_client::Client::new(redoubt_env::Env::real(), config)
+}
+
+async fn call(connection: &mut MultiplexedConnection, words: &str) -> redis::RedisResult<String> {
+    let words = Vec::from_iter(words.split(' '));
+    redis::Cmd::new().arg(words).query_async(connection).await
+}
+
+/// The first reply that the client host gets.
+async fn reply(address: &str, words: &str) -> String {
+    let ask = || async { call(&mut CLIENT.connect(address).await?, words).await };
+    eventually(words, PATIENCE, ask).await
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    eventually(what, PATIENCE, || async {
+        condition().then_some(()).ok_or("it is not so")
+    })
+    .await;
+}
+
+/// Waits until exactly these hosts have both addresses, and prints how long that took.
+async fn held_by(expected: &[Host], after: &str) {
+    let began = Instant::now();
+    eventually(after, PATIENCE, || async {
+        let found = EAST.map(|host| (host, host.virtual_ips()));
+        let is_right = |(host, held): &(Host, Vec<String>)| match expected.contains(host) {
+            true => *held == ["10.77.0.100/32", "fd77::100/128"],
+            false => held.is_empty(),
+        };
+        found
+            .iter()
+            .all(is_right)
+            .then_some(())
+            .ok_or(format!("{found:?}"))
+    })
+    .await;
+    println!("{after}: held by {expected:?} after {:.2?}", began.elapsed());
+}
+
+/// Makes the client's neighbour cache name `host`, in a state such as `stale` or `permanent`.
+fn point_client_at(host: Host, state: &str) {
+    for ip in IPS {
+        CLIENT.run_ip(&format!(
+            "neighbour replace {ip} lladdr {} dev eth0 nud {state}",
+            host.mac()
+        ));
+    }
+}
+
+/// Waits until the client's cache names `host`. The client sends nothing meanwhile, so it takes an announcement.
+async fn announced_by(host: Host) {
+    until("an announcement", || {
+        IPS.map(|ip| CLIENT.neighbour(ip)) == [Some(host); 2]
+    })
+    .await;
+}
+
+/// Records every change of a holder's addresses, however brief.
+struct Monitor(Process);
+
+impl Monitor {
+    async fn start(lab: &Lab, host: Host) -> Monitor {
+        let monitor = start(lab, host, "monitor", "ip", "monitor address");
+        until("a renewal", || monitor.log().contains(IPS[0])).await;
+        Monitor(monitor)
+    }
+
+    #[track_caller]
+    fn assert_nothing_was_removed(&self) {
+        let log = self.0.log();
+        assert_eq!(log.lines().find(|line| line.contains("Deleted")), None);
+    }
+}

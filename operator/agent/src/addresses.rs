@@ -1,0 +1,87 @@
+//! Tells [`redoubt_vip`] which virtual IPs this host keeps: those of its flags, and those of its workloads.
+
+mod flags;
+
+pub use flags::AddressFlags;
+
+use redoubt_env::Env;
+use redoubt_metrics::Page;
+use redoubt_types::JournalName;
+use redoubt_vip::{Authority, Keeper, Mark, Question, Settings, VirtualIp};
+use redoubt_workload::{Kind, Workload, master_key};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+/// The virtual IPs of this host.
+pub(crate) struct Addresses {
+    keeper: Keeper,
+    of_flags: Vec<VirtualIp>,
+}
+
+impl Addresses {
+    /// Touches no address before the first [`Addresses::set`]. `dir` must exist.
+    pub(crate) fn start(env: &Env, host: &str, dir: &Path, flags: &AddressFlags) -> io::Result<Addresses> {
+        let settings = Settings {
+            host: host.to_owned(),
+            mark: mark(dir)?,
+            interface: flags.interface.clone(),
+            sentinel_password: flags.sentinel_password(env)?,
+            leave_on_stop: flags.leave_addresses,
+        };
+        Ok(Addresses {
+            of_flags: flags.virtual_ips().map_err(io::Error::other)?,
+            keeper: Keeper::start(env, settings)?,
+        })
+    }
+
+    /// Keeps the addresses of these workloads from now on, and removes those of all others.
+    pub(crate) fn set(&self, workloads: &[Workload]) {
+        let mut wanted = self.of_flags.clone();
+        wanted.extend(workloads.iter().filter_map(virtual_ips).flatten());
+        self.keeper.set(wanted);
+    }
+
+    pub(crate) fn add_metrics(&self, page: &mut Page) {
+        self.keeper.add_metrics(page);
+    }
+
+    /// Removes the addresses, or leaves them for maintenance.
+    pub(crate) async fn stop(self) {
+        self.keeper.stop().await;
+    }
+
+    /// Removes the addresses of the agent that ran in `dir`, except those that it left for maintenance.
+    pub(crate) async fn release(env: &Env, dir: &Path) -> io::Result<()> {
+        redoubt_vip::release(env, mark(dir)?).await
+    }
+}
+
+/// The directory identifies an agent, so several agents can share a host.
+fn mark(dir: &Path) -> io::Result<Mark> {
+    let explain = |error| io::Error::other(format!("--dir {}: {error}", dir.display()));
+    let dir = dir.canonicalize().map_err(explain)?;
+    Ok(Mark::of(dir.as_os_str().as_bytes()))
+}
+
+fn virtual_ips(workload: &Workload) -> Option<impl Iterator<Item = VirtualIp>> {
+    let name = &workload.name;
+    let (server, question) = match &workload.kind {
+        Kind::Cell(cell) => (&cell.server, Question::Writer(JournalName::parse(name).ok()?)),
+        Kind::Plain(server) => (server, Question::Store(master_key(name))),
+        Kind::Node(_) | Kind::Etcd(_) => return None,
+    };
+    let authority = authority(&server.endpoints, question);
+    Some(server.addresses.iter().map(move |address| VirtualIp {
+        instance: name.clone(),
+        ip: address.ip,
+        prefix: address.prefix,
+        authority: authority.clone(),
+    }))
+}
+
+fn authority(voters: &[String], question: Question) -> Authority {
+    // A list may end in a comma.
+    let voters = voters.iter().filter(|voter| !voter.is_empty()).cloned().collect();
+    Authority { voters, question }
+}

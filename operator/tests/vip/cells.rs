@@ -1,0 +1,146 @@
+//! The address follows the journal's writer. The cells are started by hand.
+
+use super::*;
+use crate::lab::{A1, A2, B1, WEST};
+use redoubt_tests::REDIS_SERVER;
+
+/// Twice the default, so that a starved machine causes no failover of its own.
+const LEASE: Duration = Duration::from_secs(3);
+
+/// Starts a cell and its agent, and returns the agent.
+async fn start_cell(lab: &Lab, host: Host, agent_flags: &[&str]) -> Process {
+    let shared = format!("--name {host} --endpoints {ENDPOINTS}");
+    let replay = format!("{shared} --listen 127.0.0.1:7301");
+    let server = format!("--port 7201 --replicaof 127.0.0.1 7301 --dbfilename {host}.rdb");
+    let proxy = format!(
+        "{shared} --listen [::]:6379 --advertise {} --upstream 127.0.0.1:7201 --lease-ms {} --aside-dir aside-{host}",
+        host.at(6379),
+        LEASE.as_millis()
+    );
+    start(lab, host, "replay", binary("redoubt-replay"), &replay);
+    start(lab, host, "server", REDIS_SERVER, &server);
+    start(lab, host, "proxy", binary("redoubt-proxy"), &proxy);
+    reply(&host.at(6379), "SET started yes").await;
+    start_agent(lab, host, agent_flags).await
+}
+
+async fn start_agent(lab: &Lab, host: Host, flags: &[&str]) -> Process {
+    let shared = [&following("journal:default"), "--endpoints", ENDPOINTS];
+    lab.start_agent(host, &[&shared, flags].concat()).await
+}
+
+async fn writer_is(host: Host) {
+    let client = client();
+    eventually("a takeover", PATIENCE, || async {
+        match client.describe(PATIENCE).await.unwrap().writer.holder_name {
+            name if name == host.name => Ok(()),
+            name => Err(name),
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn design_2_the_address_follows_the_writer() {
+    let Some(lab) = Lab::enter() else { return };
+    start_journal(&lab).await;
+    start_cell(&lab, A1, &[]).await;
+    start_cell(&lab, A2, &[]).await;
+    held_by(&[A1], "the start").await;
+    reply(ADDRESSES[0], "SET key value").await;
+    assert_eq!(reply(ADDRESSES[1], "GET key").await, "value");
+
+    let client = client();
+    eventually("a fit standby", PATIENCE, || {
+        client.hand_over(Some("a2"), PATIENCE)
+    })
+    .await;
+    writer_is(A2).await;
+    held_by(&[A2], "a handover").await;
+    announced_by(A2).await;
+
+    // Its connections to the nodes stay open, and nothing arrives.
+    A2.silence();
+    writer_is(A1).await;
+    held_by(&[A1], "a takeover from a silent host").await;
+    announced_by(A1).await;
+    for address in ADDRESSES {
+        assert_eq!(reply(address, "GET key").await, "value");
+    }
+}
+
+#[tokio::test]
+async fn design_2_the_address_stays_until_another_may_have_taken_over() {
+    let Some(lab) = Lab::enter() else { return };
+    let nodes = start_journal(&lab).await;
+    start_cell(&lab, A1, &[]).await;
+    held_by(&[A1], "the start").await;
+    let monitor = Monitor::start(&lab, A1).await;
+    let mut connection = CLIENT.connect(ADDRESSES[0]).await.unwrap();
+
+    let leader = client().describe(PATIENCE).await.unwrap().leader;
+    let leader = WEST
+        .into_iter()
+        .find(|host| Some(host.at(7100)) == leader)
+        .unwrap();
+    leader.freeze();
+    let (written, ()) = tokio::join!(call(&mut connection, "SET key value"), tokio::time::sleep(LEASE));
+    written.unwrap();
+    monitor.assert_nothing_was_removed();
+
+    leader.thaw();
+    futures_util::future::join_all(nodes.iter().map(Process::stop)).await;
+    tokio::time::sleep(LONGER_THAN_A_LIFETIME.max(LEASE)).await;
+    for host in WEST {
+        start_node(&lab, host);
+    }
+    writer_is(A1).await;
+    assert_eq!(call(&mut connection, "GET key").await.unwrap(), "value");
+    monitor.assert_nothing_was_removed();
+
+    // One node still names this host, but the other two could be working.
+    let others = || WEST.into_iter().filter(|host| *host != B1);
+    others().for_each(Host::silence);
+    held_by(&[], "the loss of a majority, with a lease of 3 s").await;
+    others().for_each(Host::heal);
+    held_by(&[A1], "its return").await;
+}
+
+#[tokio::test]
+async fn design_2_a_client_at_the_wrong_host_is_never_served_old_data() {
+    let Some(lab) = Lab::enter() else { return };
+    start_journal(&lab).await;
+    let agent = start_cell(&lab, A1, &["--leave-addresses"]).await;
+    start_cell(&lab, A2, &[]).await;
+    held_by(&[A1], "the start").await;
+    // The worst case: the address can't leave a1, and the client ignores announcements.
+    agent.stop().await;
+    point_client_at(A1, "permanent");
+    let mut earlier = CLIENT.connect(ADDRESSES[0]).await.unwrap();
+    call(&mut earlier, "SET key old").await.unwrap();
+
+    // The client still reaches a1, which can't learn that it was replaced.
+    A1.run_ip("route add blackhole 10.77.0.20/30");
+    writer_is(A2).await;
+    held_by(&[A1, A2], "a takeover during maintenance").await;
+    reply(&A2.at(6379), "SET key new").await;
+    let mut server = A1.connect("127.0.0.1:7201").await.unwrap();
+    assert_eq!(call(&mut server, "GET key").await.unwrap(), "old");
+    let later = async { call(&mut CLIENT.connect(ADDRESSES[1]).await?, "GET key").await };
+    let healing = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        A1.run_ip("route delete blackhole 10.77.0.20/30");
+    };
+    let (earlier, later, ()) = tokio::join!(call(&mut earlier, "GET key"), later, healing);
+    for read in [earlier, later] {
+        assert!(matches!(read.as_deref(), Ok("new") | Err(_)), "{read:?}");
+    }
+
+    // Now a1 passes the client on.
+    for address in ADDRESSES {
+        assert_eq!(reply(address, "GET key").await, "new");
+    }
+    assert_eq!(CLIENT.neighbour(IPS[0]), Some(A1));
+    start_agent(&lab, A1, &[]).await;
+    held_by(&[A2], "the end of maintenance").await;
+}

@@ -1,0 +1,106 @@
+//! What happens on the master's host. A lone Sentinel is the authority: it can't fail over, so it always names a1.
+
+use super::sentinels::start_sentinel;
+use super::*;
+use crate::lab::{A1, A2};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// It runs on a1, so that it answers while the link is down.
+const SENTINEL: &str = "--sentinels=127.0.0.1:26379";
+
+async fn metrics_show(sample: &str) {
+    eventually(sample, PATIENCE, || async {
+        let (mut stream, mut page) = (A1.tcp("127.0.0.1:9100").await?, String::new());
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+        stream.read_to_string(&mut page).await?;
+        page.contains(sample)
+            .then_some(())
+            .ok_or(std::io::Error::other(page))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn design_2_announcements_repeat_and_a_dead_link_holds_nothing() {
+    let Some(lab) = Lab::enter() else { return };
+    start_sentinel(&lab, A1, A1, "");
+    let flags = [
+        &following("sentinel:orders"),
+        SENTINEL,
+        "--metrics=127.0.0.1:9100",
+    ];
+    lab.start_agent(A1, &flags).await;
+    held_by(&[A1], "the start").await;
+    metrics_show(r#"redoubt_agent_virtual_ip_held{name="orders",address="fd77::100"} 1"#).await;
+    point_client_at(A2, "reachable");
+    announced_by(A1).await;
+
+    A1.cut_off();
+    held_by(&[], "a pulled cable").await;
+    metrics_show(r#"virtual_ip_held{name="orders",address="10.77.0.100"} 0"#).await;
+    metrics_show(r#"virtual_ip_failing{name="orders",address="10.77.0.100"} 1"#).await;
+    metrics_show(r#"virtual_ip_verdict{name="orders",address="10.77.0.100",verdict="here"} 1"#).await;
+    point_client_at(A2, "reachable");
+    A1.heal();
+    announced_by(A1).await;
+
+    A1.freeze();
+    held_by(&[], "a hung agent").await;
+    point_client_at(A2, "reachable");
+    A1.thaw();
+    announced_by(A1).await;
+}
+
+#[tokio::test]
+async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
+    let Some(lab) = Lab::enter() else { return };
+    start_sentinel(&lab, A1, A1, "");
+    let flags = [&following("sentinel:orders"), SENTINEL, "--leave-addresses"];
+    let agent = lab.start_agent(A1, &flags[..2]).await;
+    held_by(&[A1], "the start").await;
+    agent.stop().await;
+    assert!(A1.virtual_ips().is_empty(), "a clean stop removes them");
+
+    let agent = lab.start_supervised_agent(A1, &flags).await;
+    held_by(&[A1], "a restart").await;
+    let monitor = Monitor::start(&lab, A1).await;
+    agent.stop().await;
+    tokio::time::sleep(LONGER_THAN_A_LIFETIME).await;
+    let agent = lab.start_supervised_agent(A1, &flags).await;
+    point_client_at(A2, "reachable");
+    announced_by(A1).await;
+    monitor.assert_nothing_was_removed();
+    agent.kill().await;
+    assert!(A1.virtual_ips().is_empty(), "the supervisor removes them");
+
+    let agent = lab.start_agent(A1, &flags).await;
+    held_by(&[A1], "a restart").await;
+    agent.stop().await;
+    lab.start_agent(A1, &[]).await;
+    held_by(&[], "a restart without the addresses").await;
+}
+
+#[tokio::test]
+async fn design_2_the_hosts_own_addresses_and_connections_are_left_alone() {
+    let Some(lab) = Lab::enter() else { return };
+    start_sentinel(&lab, A1, A1, "");
+    A1.run_ip("route add default via 10.77.0.254");
+    let listing = || A1.run_ip("-oneline address show scope global") + &A1.run_ip("route");
+    let before = listing();
+    let mistakes = "--virtual-ip=sentinel:orders=10.77.0.11/24,sentinel:unknown=fd77::11/64";
+    let flags = [&following("sentinel:orders"), SENTINEL, mistakes];
+    let agent = lab.start_supervised_agent(A1, &flags).await;
+    held_by(&[A1], "the start").await;
+    // The longest common prefix would favour the virtual IP for its neighbours.
+    for (peer, own) in [
+        ("10.77.0.101", A1.ip()),
+        ("10.78.0.1", A1.ip()),
+        ("fd77::101", A1.ipv6()),
+    ] {
+        let route = A1.run_ip(&format!("route get {peer}"));
+        assert!(route.contains(&format!("src {own} ")), "{route}");
+    }
+    agent.stop().await;
+    assert_eq!(listing(), before);
+    assert!(agent.log().contains("one of the host's own addresses"));
+}

@@ -1,0 +1,61 @@
+//! The address follows the master that a majority of stock Sentinels name.
+
+use super::*;
+use crate::lab::{A1, A2, B1, B2, WEST};
+use redoubt_tests::REDIS_SERVER;
+
+/// Starts a Sentinel that monitors the server of `master` as `orders`.
+pub(super) fn start_sentinel(lab: &Lab, host: Host, master: Host, more: &str) -> Process {
+    let config = format!(
+        "protected-mode no\nsentinel monitor orders {} 6379 2\n{more}\n",
+        master.ip()
+    );
+    let file = format!("sentinel-{host}.conf");
+    lab.write(&file, &config);
+    start(lab, host, "sentinel", REDIS_SERVER, &format!("{file} --sentinel"))
+}
+
+#[tokio::test]
+async fn design_2_the_address_follows_a_majority_of_sentinels() {
+    let Some(lab) = Lab::enter() else { return };
+    let open = "--protected-mode no --repl-diskless-sync-delay 0";
+    let master = start(&lab, A1, "server", REDIS_SERVER, open);
+    reply(&A1.at(6379), "SET key value").await;
+    let words = format!("{open} --replicaof {} 6379", A1.ip());
+    let replica = start(&lab, A2, "server", REDIS_SERVER, &words);
+    until("a full sync", || replica.log().contains("Finished with success")).await;
+    let config = "requirepass secret\nsentinel down-after-milliseconds orders 2000\nsentinel failover-timeout orders 5000";
+    let sentinels = WEST.map(|host| start_sentinel(&lab, host, A1, config));
+    lab.write("password", "secret\n");
+    let list = WEST.map(|host| host.at(26379)).join(",");
+    let flags = [
+        &following("sentinel:orders"),
+        "--sentinels",
+        &list,
+        "--sentinel-password-file=password",
+    ];
+    for host in [A1, A2] {
+        lab.start_agent(host, &flags).await;
+    }
+    held_by(&[A1], "the start").await;
+    for address in ADDRESSES {
+        assert_eq!(reply(address, "GET key").await, "value");
+    }
+
+    let knows_all = |log: String| log.matches("+sentinel ").count() >= 2 && log.contains("+slave");
+    until("the Sentinels' discovery", || {
+        sentinels.iter().map(Process::log).all(knows_all)
+    })
+    .await;
+    master.kill().await;
+    until("a promotion", || replica.log().contains("MASTER MODE enabled")).await;
+    held_by(&[A2], "a promotion by Sentinel").await;
+    announced_by(A2).await;
+    assert_eq!(reply(ADDRESSES[1], "GETSET key new").await, "value");
+
+    B1.silence();
+    B2.silence();
+    held_by(&[], "the loss of a majority").await;
+    B2.heal();
+    held_by(&[A2], "its return").await;
+}

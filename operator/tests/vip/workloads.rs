@@ -1,0 +1,102 @@
+//! The addresses of workloads. The test acts as the operator.
+
+use super::*;
+use crate::lab::{A1, A2, B1};
+use redoubt_agent::Agents;
+use redoubt_env::Env;
+use redoubt_executor::{Executor, Weight};
+use redoubt_store::Lease;
+use redoubt_workload::{Action, Address, Cell, Kind, Server, Site, Token, Workload, master_key};
+
+async fn perform(host: Host, task: u64, action: Action) {
+    let env = Env::real();
+    let executor = Executor::new(&env, &Default::default()).unwrap();
+    let agents = Agents::new(&env, &executor, &Default::default(), &Default::default()).unwrap();
+    let site = agents.site(host.name, &host.agent_address());
+    site.perform(Token { epoch: 1, task }, Weight::Normal, &action)
+        .await
+        .unwrap();
+}
+
+fn server() -> Server {
+    let address = |ip: &str, prefix| Address {
+        ip: ip.parse().unwrap(),
+        prefix,
+    };
+    Server {
+        port: 6379,
+        config: Vec::new(),
+        secret: None,
+        addresses: vec![address(IPS[0], 24), address(IPS[1], 64)],
+        endpoints: ENDPOINTS.split(',').map(str::to_owned).collect(),
+    }
+}
+
+fn apply(kind: Kind) -> Action {
+    Action::Apply(Workload {
+        name: "orders".to_owned(),
+        containers: 1,
+        kind,
+    })
+}
+
+#[tokio::test]
+async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
+    let Some(lab) = Lab::enter() else { return };
+    start_journal(&lab).await;
+    redoubt("journal create orders");
+    let agent = lab.start_supervised_agent(A1, &[]).await;
+    let cell = Cell {
+        server: server(),
+        proxy: Default::default(),
+        replay: Default::default(),
+    };
+    perform(A1, 1, apply(Kind::Cell(cell))).await;
+    held_by(&[A1], "the deployment").await;
+    reply(ADDRESSES[0], "SET key value").await;
+
+    agent.kill().await;
+    lab.start_agent(A1, &[]).await;
+    held_by(&[A1], "a crash of the agent").await;
+    assert_eq!(reply(ADDRESSES[1], "GET key").await, "value");
+
+    let workload = "orders".to_owned();
+    perform(A1, 2, Action::Remove { workload }).await;
+    held_by(&[], "the removal").await;
+}
+
+#[tokio::test]
+async fn design_2_a_plain_servers_address_follows_the_operators_store() {
+    let Some(lab) = Lab::enter() else { return };
+    start_journal(&lab).await;
+    for host in [A1, A2] {
+        lab.start_agent(host, &[]).await;
+        perform(host, 1, apply(Kind::Plain(server()))).await;
+    }
+    let (env, nodes) = (Env::real(), client());
+    let lease = eventually("the lease", PATIENCE, || {
+        Lease::acquire(&env, &nodes, "test", PATIENCE)
+    })
+    .await;
+    let appoint = |host: Host| lease.commit(vec![(master_key("orders"), Some(host.to_string()))]);
+    appoint(A1).await.unwrap();
+    held_by(&[A1], "the first appointment").await;
+    for address in ADDRESSES {
+        assert!(reply(address, "INFO server").await.contains("tcp_port:6379"));
+    }
+
+    let monitor = Monitor::start(&lab, A1).await;
+    A1.silence();
+    B1.silence();
+    held_by(&[], "the loss of the master's host and a node").await;
+    appoint(A2).await.unwrap();
+    held_by(&[A2], "the second appointment").await;
+    announced_by(A2).await;
+
+    // The former master's agent must not act on its old copy of the store.
+    let log = || std::fs::read_to_string(lab.dir().join("agent-a1.log")).unwrap();
+    let (logged, changes) = (log().len(), monitor.0.log().matches(IPS[0]).count());
+    A1.heal();
+    until("the news on a1", || log()[logged..].contains("elsewhere")).await;
+    assert_eq!(monitor.0.log().matches(IPS[0]).count(), changes);
+}

@@ -1,0 +1,98 @@
+//! Finds out where each master is. Addresses with the same authority share its connections.
+
+mod journal;
+mod polls;
+mod sentinel;
+mod store;
+
+use crate::Settings;
+use crate::decide::{Verdict, tally};
+use crate::network::Network;
+use journal::WriterWatch;
+use redoubt_env::Env;
+use redoubt_types::{BootTime, JournalName};
+use sentinel::SentinelWatch;
+use std::collections::{BTreeMap, BTreeSet};
+use store::StoreWatch;
+
+/// Who knows where a master is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Authority {
+    /// The `host:port` of every journal node or Sentinel. Majorities are counted among these.
+    pub voters: Voters,
+    /// What they are asked.
+    pub question: Question,
+}
+
+type Voters = BTreeSet<String>;
+
+/// How voters name the master's host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// The writer of this journal has the host's name.
+    Writer(JournalName),
+    /// The Sentinels' master of this name has one of the host's own addresses.
+    Sentinel(String),
+    /// This key of the operator's store holds the host's name.
+    Store(String),
+}
+
+/// The authorities that are being polled.
+#[derive(Default)]
+pub(crate) struct Watches {
+    groups: BTreeMap<Voters, Group>,
+}
+
+/// All that one set of voters is asked.
+#[derive(Default)]
+struct Group {
+    writers: BTreeMap<JournalName, WriterWatch>,
+    sentinels: BTreeMap<String, SentinelWatch>,
+    store: Option<StoreWatch>,
+}
+
+impl Watches {
+    /// Polls exactly these authorities from now on. Those that were polled before keep their connections and answers.
+    pub(crate) fn set<'a>(
+        &mut self,
+        env: &Env,
+        settings: &Settings,
+        authorities: impl Iterator<Item = &'a Authority>,
+    ) {
+        let mut before = std::mem::take(&mut self.groups);
+        let (host, password) = (&settings.host, settings.sentinel_password.as_deref());
+        for Authority { voters, question } in authorities {
+            let old = before.entry(voters.clone()).or_default();
+            let new = self.groups.entry(voters.clone()).or_default();
+            match question {
+                Question::Writer(journal) => {
+                    let start = || WriterWatch::start(env, voters, journal, host);
+                    let watch = || old.writers.remove(journal).unwrap_or_else(start);
+                    new.writers.entry(journal.clone()).or_insert_with(watch);
+                }
+                Question::Sentinel(master) => {
+                    let start = || SentinelWatch::start(env, voters, master, password);
+                    let watch = || old.sentinels.remove(master).unwrap_or_else(start);
+                    new.sentinels.entry(master.clone()).or_insert_with(watch);
+                }
+                Question::Store(_) => {
+                    let start = || StoreWatch::start(env, voters, host);
+                    let watch = || old.store.take().unwrap_or_else(start);
+                    new.store.get_or_insert_with(watch);
+                }
+            }
+        }
+    }
+
+    /// Tallies the latest answers of an authority.
+    pub(crate) fn verdict(&mut self, authority: &Authority, network: &Network, now: BootTime) -> Verdict {
+        let votes = self.groups.get_mut(&authority.voters).and_then(|group| {
+            Some(match &authority.question {
+                Question::Writer(journal) => group.writers.get_mut(journal)?.votes(now),
+                Question::Sentinel(master) => group.sentinels.get(master)?.votes(network, now),
+                Question::Store(key) => group.store.as_ref()?.votes(key, now),
+            })
+        });
+        tally(&votes.unwrap_or_default())
+    }
+}

@@ -1,0 +1,87 @@
+//! Asks journal nodes for the writer. A node answers from memory, without a quorum.
+
+use super::Voters;
+use super::polls::{Polls, Probe};
+use crate::decide::Vote;
+use redoubt_client::{Client, ClientConfig, ClientError, Description, Reason, Writer};
+use redoubt_env::Env;
+use redoubt_types::limits::LEASE;
+use redoubt_types::{BootTime, ClusterId, JournalName};
+use std::collections::BTreeMap;
+use std::io;
+
+pub(super) struct WriterWatch {
+    host: String,
+    polls: Polls<Description>,
+    /// A node reports only committed writers, so the newest report also stands for nodes that lag or have just restarted. Epochs
+    /// compare only within a cluster id: a node that was down may still hold a deleted journal of the same name.
+    newest: BTreeMap<ClusterId, Writer>,
+}
+
+impl WriterWatch {
+    pub(super) fn start(env: &Env, nodes: &Voters, journal: &JournalName, host: &str) -> Self {
+        WriterWatch {
+            host: host.to_owned(),
+            polls: Polls::start(env, nodes, &NodeProbe(journal.clone())),
+            newest: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn votes(&mut self, now: BootTime) -> Vec<Vote> {
+        let order = |writer: &Writer| (writer.epoch, writer.released);
+        for answer in self
+            .polls
+            .ballots
+            .borrow()
+            .iter()
+            .flat_map(|ballot| &ballot.answer)
+        {
+            if order(&answer.writer) > self.newest.get(&answer.cluster).map_or((None, false), order) {
+                self.newest.insert(answer.cluster, answer.writer.clone());
+            }
+        }
+        let lease = self.newest.values().map(|writer| writer.lease).min();
+        let interpret = |answer: &Description| match self.newest.get(&answer.cluster) {
+            Some(writer) if writer.holder_name != self.host => Vote::Elsewhere,
+            Some(writer) if !writer.released => Vote::Here,
+            // Nobody has taken over yet, and this cell may be the next writer.
+            _ => Vote::Abstain,
+        };
+        self.polls.votes(now, lease.unwrap_or(LEASE), interpret)
+    }
+}
+
+/// Asks a node for its own view of a journal.
+#[derive(Clone)]
+pub(super) struct NodeProbe(pub(super) JournalName);
+
+impl NodeProbe {
+    pub(super) fn client(&self, env: &Env, endpoints: Vec<String>) -> Client {
+        let config = ClientConfig {
+            endpoints,
+            journal: self.0.clone(),
+            cluster: None,
+        };
+        Client::new(env.clone(), config)
+    }
+}
+
+impl Probe for NodeProbe {
+    type Connection = Client;
+    type Answer = Description;
+
+    async fn connect(&self, env: &Env, node: &str) -> io::Result<Client> {
+        Ok(self.client(env, vec![node.to_owned()]))
+    }
+
+    async fn ask(&self, client: &mut Client, node: &str) -> io::Result<Option<Description>> {
+        match client.describe_node(node, false).await {
+            Ok(description) => Ok(Some(description)),
+            Err(ClientError::Refused {
+                reason: Reason::NotReady | Reason::NotBootstrapped | Reason::UnknownJournal | Reason::Damaged,
+                ..
+            }) => Ok(None),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+}

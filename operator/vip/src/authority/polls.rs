@@ -1,0 +1,129 @@
+//! Polls each voter on a task of its own, so that one that hangs delays no other.
+//!
+//! A stream of changes from one voter would not do: it falls silent in an election just as in a partition.
+
+use super::Voters;
+use crate::decide::{Vote, is_recent};
+use crate::limits::{ASK_DEADLINE, ASK_EVERY};
+use redoubt_env::{Env, Task};
+use redoubt_types::BootTime;
+use std::io;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Asks one voter.
+pub(super) trait Probe: Clone + Send + Sync + 'static {
+    type Connection: Send;
+    type Answer: Send + Sync;
+
+    fn connect(&self, env: &Env, voter: &str) -> impl Future<Output = io::Result<Self::Connection>> + Send;
+
+    /// MUST return `None` only if the voter is in no state to appoint a master.
+    fn ask(
+        &self,
+        connection: &mut Self::Connection,
+        voter: &str,
+    ) -> impl Future<Output = io::Result<Option<Self::Answer>>> + Send;
+}
+
+/// A voter's latest answer. `None` is an abstention.
+pub(super) struct Ballot<A> {
+    pub(super) voter: String,
+    pub(super) asked: BootTime,
+    pub(super) answer: Option<A>,
+}
+
+pub(super) struct Polls<A> {
+    pub(super) ballots: watch::Receiver<Vec<Ballot<A>>>,
+    _tasks: Vec<Task<()>>,
+}
+
+impl<A: Send + Sync + 'static> Polls<A> {
+    /// All voters begin by abstaining. An address therefore survives a restart of its keeper, and a change of the voters.
+    pub(super) fn start(env: &Env, voters: &Voters, probe: &impl Probe<Answer = A>) -> Self {
+        let abstention = |voter: &String| Ballot {
+            voter: voter.clone(),
+            asked: env.now(),
+            answer: None,
+        };
+        let (sender, ballots) = watch::channel(voters.iter().map(abstention).collect());
+        let tasks = voters.iter().enumerate().map(|(seat, voter)| {
+            env.spawn(poll(
+                env.clone(),
+                probe.clone(),
+                voter.clone(),
+                seat,
+                sender.clone(),
+            ))
+        });
+        Polls {
+            ballots,
+            _tasks: tasks.collect(),
+        }
+    }
+
+    /// One vote for each voter. `interpret` sees only recent answers.
+    pub(super) fn votes(&self, now: BootTime, lease: Duration, interpret: impl Fn(&A) -> Vote) -> Vec<Vote> {
+        let vote = |ballot: &Ballot<A>| match &ballot.answer {
+            _ if !is_recent(ballot.asked, now, lease) => Vote::Silent,
+            Some(answer) => interpret(answer),
+            None => Vote::Abstain,
+        };
+        self.ballots.borrow().iter().map(vote).collect()
+    }
+}
+
+async fn poll<P: Probe>(
+    env: Env,
+    probe: P,
+    voter: String,
+    seat: usize,
+    ballots: watch::Sender<Vec<Ballot<P::Answer>>>,
+) {
+    let shift = ASK_EVERY * seat as u32 / ballots.borrow().len() as u32;
+    let (mut connection, mut was_silent) = (None, false);
+    loop {
+        let asked = env.now();
+        let asking = async {
+            match ask(&env, &probe, &voter, &mut connection).await {
+                Err(_) if refuses_connections(&env, &voter).await => Ok(None),
+                outcome => outcome,
+            }
+        };
+        let outcome = env.timeout(ASK_DEADLINE, asking).await;
+        let outcome = outcome.unwrap_or_else(|elapsed| Err(io::Error::other(elapsed)));
+        if !was_silent && let Err(error) = &outcome {
+            tracing::warn!(voter, %error, "can't ask where a virtual IP belongs");
+        }
+        was_silent = outcome.is_err();
+        if let Ok(answer) = outcome {
+            ballots.send_modify(|ballots| (ballots[seat].asked, ballots[seat].answer) = (asked, answer));
+        }
+        // Turns are fixed on the clock, so the polls of all instances share their wake-ups.
+        let into_turn = (asked.since_boot() + shift).as_nanos() % ASK_EVERY.as_nanos();
+        env.sleep_until(asked.plus(ASK_EVERY - Duration::from_nanos(into_turn as u64)))
+            .await;
+    }
+}
+
+/// Asks once. A failure or a cancellation closes the connection.
+async fn ask<P: Probe>(
+    env: &Env,
+    probe: &P,
+    voter: &str,
+    idle: &mut Option<P::Connection>,
+) -> io::Result<Option<P::Answer>> {
+    let mut connection = match idle.take() {
+        Some(connection) => connection,
+        None => probe.connect(env, voter).await?,
+    };
+    let answer = probe.ask(&mut connection, voter).await?;
+    *idle = Some(connection);
+    Ok(answer)
+}
+
+/// A refusal shows that the voter's host is reachable, and that the voter does not run.
+async fn refuses_connections(env: &Env, voter: &str) -> bool {
+    let connected = env.net().connect(voter).await;
+    connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}

@@ -1,0 +1,119 @@
+//! Asks Sentinels for the address of a master.
+
+use super::Voters;
+use super::polls::{Polls, Probe};
+use crate::decide::Vote;
+use crate::limits::REPLY_BYTES_MAX;
+use crate::network::Network;
+use bytes::BytesMut;
+use redoubt_env::Env;
+use redoubt_env::net::Conn;
+use redoubt_resp::reply::{Value, parse_frame};
+use redoubt_types::BootTime;
+use redoubt_types::limits::LEASE;
+use std::io;
+use std::net::IpAddr;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+pub(super) struct SentinelWatch(Polls<Vec<IpAddr>>);
+
+impl SentinelWatch {
+    pub(super) fn start(env: &Env, sentinels: &Voters, master: &str, password: Option<&str>) -> Self {
+        let probe = SentinelProbe {
+            master: master.to_owned(),
+            password: password.map(str::to_owned),
+        };
+        SentinelWatch(Polls::start(env, sentinels, &probe))
+    }
+
+    pub(super) fn votes(&self, network: &Network, now: BootTime) -> Vec<Vote> {
+        // Every host has the loopback address, so it identifies none.
+        let is_here = |ip: &IpAddr| !ip.is_loopback() && network.is_own(*ip);
+        self.0
+            .votes(now, LEASE, |master| match master.iter().any(is_here) {
+                true => Vote::Here,
+                false => Vote::Elsewhere,
+            })
+    }
+}
+
+#[derive(Clone)]
+struct SentinelProbe {
+    master: String,
+    password: Option<String>,
+}
+
+impl Probe for SentinelProbe {
+    type Connection = Box<dyn Conn>;
+    type Answer = Vec<IpAddr>;
+
+    async fn connect(&self, env: &Env, sentinel: &str) -> io::Result<Box<dyn Conn>> {
+        let mut connection = env.net().connect(sentinel).await?;
+        if let Some(password) = &self.password {
+            call(&mut connection, &["AUTH", password]).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn ask(&self, connection: &mut Box<dyn Conn>, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
+        let reply = call(connection, &["SENTINEL", "get-master-addr-by-name", &self.master]).await?;
+        if reply == Value::Null {
+            return Ok(None);
+        }
+        let host = reply.as_array().and_then(|address| address.first()?.as_str());
+        let host = host.ok_or_else(|| io::Error::other("the reply is not an address"))?;
+        // With `announce-hostnames`, it is a name.
+        let addresses = tokio::net::lookup_host((host, 0)).await?;
+        Ok(Some(
+            addresses.map(|address| address.ip().to_canonical()).collect(),
+        ))
+    }
+}
+
+async fn call(connection: &mut Box<dyn Conn>, words: &[&str]) -> io::Result<Value> {
+    let mut request = format!("*{}\r\n", words.len());
+    request.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
+    connection.write_all(request.as_bytes()).await?;
+    let mut reply = BytesMut::new();
+    while reply.len() < REPLY_BYTES_MAX {
+        if connection.read_buf(&mut reply).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if let Some((value, _)) = parse_frame(&reply).map_err(io::Error::other)? {
+            return match value.as_error() {
+                Some(error) => Err(io::Error::other(error)),
+                None => Ok(value),
+            };
+        }
+    }
+    Err(io::Error::other("the reply is too long"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn design_2_rows_of_sentinel_replies() {
+        let probe = SentinelProbe {
+            master: "orders".to_owned(),
+            password: None,
+        };
+        let endless = format!("$99999\r\n{}", "x".repeat(REPLY_BYTES_MAX));
+        let rows = [
+            ("*2\r\n$7\r\nfd00::1\r\n$4\r\n6379\r\n", "Ok(Some([fd00::1]))"),
+            ("*-1\r\n", "Ok(None)"),
+            ("-NOAUTH Authentication required.\r\n", "NOAUTH"),
+            ("+OK\r\n", "not an address"),
+            ("HTTP/1.1 400\r\n", "UnknownType"),
+            ("*2\r\n", "UnexpectedEof"),
+            (&endless, "too long"),
+        ];
+        for (reply, expected) in rows {
+            let replies = io::Cursor::new(reply.to_owned());
+            let mut connection: Box<dyn Conn> = Box::new(tokio::io::join(replies, tokio::io::sink()));
+            let found = format!("{:?}", probe.ask(&mut connection, "").await);
+            assert!(found.contains(expected), "{reply:?}: {found}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Follows the operator's store, for all plain instances together. The nodes are polled for its tail, and the store is read only
+//! when the tail has moved.
+
+use super::Voters;
+use super::journal::NodeProbe;
+use super::polls::{Ballot, Polls};
+use crate::decide::{Vote, is_recent};
+use crate::limits::UNREAD_MAX;
+use redoubt_client::Description;
+use redoubt_env::{Env, Task};
+use redoubt_store::{Entries, JOURNAL, Reader};
+use redoubt_types::limits::LEASE;
+use redoubt_types::{BootTime, ClusterId, JournalName, Offset};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
+
+pub(super) struct StoreWatch {
+    polls: Polls<Description>,
+    snapshot: watch::Receiver<Snapshot>,
+    _reading: Task<()>,
+}
+
+/// A cluster id, and the store's tail under it.
+type Tail = (ClusterId, Offset);
+
+/// What the last read found.
+#[derive(Default)]
+struct Snapshot {
+    /// The keys that name this host. `None` before the first read.
+    keys: Option<BTreeSet<String>>,
+    /// The highest tails that nodes had reported before the read.
+    covered: BTreeMap<ClusterId, Offset>,
+    /// When a node first reported a higher one.
+    behind_since: Option<BootTime>,
+}
+
+impl StoreWatch {
+    pub(super) fn start(env: &Env, nodes: &Voters, host: &str) -> Self {
+        #[expect(clippy::expect_used, reason = "the name is a constant")]
+        let probe = NodeProbe(JournalName::parse(JOURNAL).expect("a valid name"));
+        let polls = Polls::start(env, nodes, &probe);
+        let (sender, snapshot) = watch::channel(Snapshot::default());
+        let reading = follow(env.clone(), probe, host.to_owned(), polls.ballots.clone(), sender);
+        StoreWatch {
+            polls,
+            snapshot,
+            _reading: env.spawn(reading),
+        }
+    }
+
+    pub(super) fn votes(&self, key: &str, now: BootTime) -> Vec<Vote> {
+        let snapshot = self.snapshot.borrow();
+        self.polls
+            .votes(now, LEASE, |answer| snapshot.vote(key, tail(answer), now))
+    }
+}
+
+impl Snapshot {
+    fn covers(&self, (cluster, tail): Tail) -> bool {
+        self.covered.get(&cluster).is_some_and(|covered| *covered >= tail)
+    }
+
+    /// The vote of a node that reports `tail`.
+    fn vote(&self, key: &str, tail: Tail, now: BootTime) -> Vote {
+        match &self.keys {
+            Some(keys) if !keys.contains(key) => Vote::Elsewhere,
+            Some(_) if self.covers(tail) => Vote::Here,
+            _ if self
+                .behind_since
+                .is_some_and(|since| now.since(since) >= UNREAD_MAX) =>
+            {
+                Vote::Silent
+            }
+            // Most changes concern other keys. But a host that returns from a partition must not take the address before it knows.
+            _ => Vote::Abstain,
+        }
+    }
+
+    fn update(&mut self, entries: &Entries, host: &str, tails: BTreeSet<Tail>) {
+        let own = entries.iter().filter(|(_, value)| *value == host);
+        self.keys = Some(own.map(|(key, _)| key.clone()).collect());
+        self.covered.extend(tails);
+        self.behind_since = None;
+    }
+}
+
+fn tail(answer: &Description) -> Tail {
+    (answer.cluster, answer.position.tail)
+}
+
+async fn follow(
+    env: Env,
+    probe: NodeProbe,
+    host: String,
+    mut ballots: watch::Receiver<Vec<Ballot<Description>>>,
+    snapshot: watch::Sender<Snapshot>,
+) {
+    let mut reader: Option<(Vec<String>, Reader)> = None;
+    while ballots.changed().await.is_ok() {
+        let unread: BTreeSet<Tail> = ballots
+            .borrow_and_update()
+            .iter()
+            .filter_map(|ballot| ballot.answer.as_ref().map(tail))
+            .filter(|tail| !snapshot.borrow().covers(*tail))
+            .collect();
+        if unread.is_empty() {
+            continue;
+        }
+        let is_first_try = snapshot.borrow().behind_since.is_none();
+        if is_first_try {
+            snapshot.send_modify(|snapshot| snapshot.behind_since = Some(env.now()));
+        }
+        // A reader would lose seconds on a node that hangs, as the one on a failed master's host does.
+        let answering: Vec<String> = ballots
+            .borrow()
+            .iter()
+            .filter(|ballot| is_recent(ballot.asked, env.now(), LEASE))
+            .map(|ballot| ballot.voter.clone())
+            .collect();
+        reader.take_if(|(nodes, _)| *nodes != answering);
+        let (_, reader) = reader.get_or_insert_with(|| {
+            (
+                answering.clone(),
+                Reader::new(&env, &probe.client(&env, answering)),
+            )
+        });
+        match reader.read(UNREAD_MAX).await {
+            Ok(entries) => snapshot.send_modify(|snapshot| snapshot.update(entries, &host, unread)),
+            Err(error) if is_first_try => tracing::warn!(%error, "can't read the operator's store"),
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn design_2_rows_of_the_store() {
+        let tail = |offset| (ClusterId::new([1; 16]), Offset::new(offset));
+        let (soon, late) = (BootTime::default(), BootTime::new(UNREAD_MAX));
+        let mut snapshot = Snapshot::default();
+        assert_eq!(snapshot.vote("ours", tail(5), soon), Vote::Abstain);
+        let entries = [("ours", "a1"), ("theirs", "a2")].map(|(key, value)| (key.into(), value.into()));
+        snapshot.update(&entries.into(), "a1", [tail(5), tail(4)].into());
+        snapshot.behind_since = Some(soon);
+        let rows = [
+            ("all is read", "ours", 5, late, Vote::Here),
+            ("the node lags", "ours", 3, late, Vote::Here),
+            ("a change is being read", "ours", 6, soon, Vote::Abstain),
+            ("a change can't be read", "ours", 6, late, Vote::Silent),
+            ("another host is named", "theirs", 6, soon, Vote::Elsewhere),
+            ("no host is named", "missing", 5, soon, Vote::Elsewhere),
+        ];
+        for (name, key, offset, now, expected) in rows {
+            assert_eq!(snapshot.vote(key, tail(offset), now), expected, "{name}");
+        }
+    }
+}

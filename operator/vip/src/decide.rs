@@ -1,0 +1,116 @@
+//! Decides whether this host has an address. Pure.
+//!
+//! Only a majority of the voters can appoint a master. So the address may stay for as long as the voters that this host can account
+//! for leave no majority to anybody else. With three voters:
+//!
+//! ```text
+//! here     here     silent    Here       one voter's host died, perhaps the leader's
+//! here     abstain  abstain   Undecided  the quorum restarts
+//! here     abstain  silent    Undecided  the silent voter can't act alone
+//! here     silent   silent    CutOff     the other two may be working behind a partition
+//! ```
+//!
+//! A voter needs no leader to answer, so an election changes no vote.
+
+use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, TALLY_EVERY};
+use redoubt_types::BootTime;
+use std::time::Duration;
+
+/// What one voter says about the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Vote {
+    /// It is on this host.
+    Here,
+    /// It is on another host.
+    Elsewhere,
+    /// The voter names no master, or its port refuses connections. It has helped nobody to take over.
+    Abstain,
+    /// The voter gave no recent answer. It may have done anything.
+    Silent,
+}
+
+/// What the voters say together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// This host serves.
+    Here,
+    /// Another host serves.
+    Elsewhere,
+    /// Nobody can tell who serves, and nobody can have taken over.
+    Undecided,
+    /// Another host may have taken over.
+    CutOff,
+}
+
+/// What to do with an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// Add or renew it, and announce it.
+    Announce,
+    /// Renew it.
+    Keep,
+    /// Remove it, if it is there.
+    Drop,
+}
+
+/// What is known about an address.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Situation {
+    pub(crate) verdict: Verdict,
+    /// Whether a working interface can take it.
+    pub(crate) has_link: bool,
+    /// Whether that interface has it now.
+    pub(crate) is_present: bool,
+    pub(crate) announced: Option<BootTime>,
+}
+
+/// Whether an answer still counts. It expires early enough for a tally to notice within the lease.
+///
+/// Its age runs from the question: an answer that waited in a socket while the host was suspended is old when it is read.
+pub(crate) fn is_recent(asked: BootTime, now: BootTime, lease: Duration) -> bool {
+    now.since(asked) < lease.saturating_sub(TALLY_EVERY).max(ANSWER_LIFE_MIN)
+}
+
+/// Adds up the votes of all voters.
+pub(crate) fn tally(votes: &[Vote]) -> Verdict {
+    let count = |wanted| votes.iter().filter(|vote| **vote == wanted).count();
+    let (here, elsewhere) = (count(Vote::Here), count(Vote::Elsewhere));
+    let majority = votes.len() / 2 + 1;
+    if here >= majority {
+        Verdict::Here
+    } else if elsewhere > here {
+        Verdict::Elsewhere
+    } else if votes.is_empty() || elsewhere + count(Vote::Silent) >= majority {
+        Verdict::CutOff
+    } else {
+        Verdict::Undecided
+    }
+}
+
+pub(crate) fn decide(situation: Situation, now: BootTime) -> Decision {
+    let is_due = situation
+        .announced
+        .is_none_or(|at| now.since(at) >= ANNOUNCE_EVERY);
+    match situation.verdict {
+        _ if !situation.has_link => Decision::Drop,
+        Verdict::Here if is_due || !situation.is_present => Decision::Announce,
+        // A keeper that has just started is undecided too. It must not attract clients to an address that it merely found.
+        Verdict::Here | Verdict::Undecided if situation.is_present => Decision::Keep,
+        _ => Decision::Drop,
+    }
+}
+
+impl Verdict {
+    /// Its name in logs and metrics.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Verdict::Here => "here",
+            Verdict::Elsewhere => "elsewhere",
+            Verdict::Undecided => "undecided",
+            Verdict::CutOff => "cut-off",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+use super::Decision::{Announce, Drop, Keep};
+use super::Vote::{Abstain as A, Elsewhere as E, Here as H, Silent as S};
+use super::*;
+use proptest::prelude::*;
+use redoubt_types::limits::LEASE;
+
+fn at(ms: u64) -> BootTime {
+    BootTime::new(Duration::from_millis(ms))
+}
+
+fn situation(votes: &[Vote], is_present: bool) -> Situation {
+    Situation {
+        verdict: tally(votes),
+        has_link: true,
+        is_present,
+        announced: Some(at(0)),
+    }
+}
+
+#[test]
+fn design_2_rows_of_votes() {
+    // The decisions of a host that has the address, and of one that lacks it.
+    let rows: &[(&str, &[Vote], Decision, Decision)] = &[
+        ("this host serves", &[H, H, H], Keep, Announce),
+        ("another host serves", &[E, E, E], Drop, Drop),
+        ("the leader was killed", &[H, H, A], Keep, Announce),
+        ("the leader hangs", &[H, H, S], Keep, Announce),
+        ("one Sentinel disagrees", &[H, H, E], Keep, Announce),
+        ("one Sentinel lags", &[H, E, E], Drop, Drop),
+        ("the whole quorum restarts", &[A, A, A], Keep, Drop),
+        ("its first node is back", &[H, A, A], Keep, Drop),
+        ("that node names another", &[E, A, A], Drop, Drop),
+        ("one is down and one hangs", &[H, A, S], Keep, Drop),
+        ("all connections are half-open", &[S, S, S], Drop, Drop),
+        ("cut off with a minority", &[H, S, S], Drop, Drop),
+        ("cut off with a dead node", &[A, S, S], Drop, Drop),
+        ("a failover may have a majority", &[H, E, S], Drop, Drop),
+        ("two of five are cut off", &[H, H, H, S, S], Keep, Announce),
+        ("three of five are cut off", &[H, H, S, S, S], Drop, Drop),
+        ("four are split evenly", &[H, H, S, S], Keep, Drop),
+        ("the only node restarts", &[A], Keep, Drop),
+        ("there is nobody to ask", &[], Drop, Drop),
+    ];
+    for &(name, votes, holder, other) in rows {
+        let decisions = [true, false].map(|is_present| decide(situation(votes, is_present), at(1)));
+        assert_eq!(decisions, [holder, other], "{name}");
+    }
+}
+
+#[test]
+fn design_2_rows_of_links_and_announcements() {
+    // The vote, has_link, is_present, and the milliseconds since the last announcement.
+    let rows = [
+        ("just announced", H, true, true, Some(999), Keep),
+        ("a second later", H, true, true, Some(1000), Announce),
+        ("after a suspension", H, true, true, Some(600_000), Announce),
+        ("the link is down", H, false, true, Some(1), Drop),
+        ("down and undecided", A, false, true, Some(1), Drop),
+        ("the link is back", H, true, false, Some(1), Announce),
+        ("found at start", A, true, true, None, Keep),
+        ("found and confirmed", H, true, true, None, Announce),
+    ];
+    for (name, vote, has_link, is_present, ago, expected) in rows {
+        let situation = Situation {
+            has_link,
+            announced: ago.map(|_| at(0)),
+            ..situation(&[vote], is_present)
+        };
+        assert_eq!(decide(situation, at(ago.unwrap_or(0))), expected, "{name}");
+    }
+}
+
+#[test]
+fn design_2_silence_is_noticed_within_a_lease() {
+    for lease in [LEASE, LEASE * 10] {
+        assert!(is_recent(at(0), at(0).plus(lease * 3 / 4), lease));
+        assert!(!is_recent(at(0), at(0).plus(lease - TALLY_EVERY), lease));
+    }
+    let is_between_polls = is_recent(at(0), at(900), Duration::from_millis(100));
+    assert!(is_between_polls, "a short lease must not make the address flap");
+}
+
+/// The host that a voter names (`None` if it is down), and whether each of two hosts reaches it.
+type Voter = (Option<usize>, [bool; 2]);
+
+fn voters() -> impl Strategy<Value = Vec<Voter>> {
+    let reaches = prop::array::uniform2(prop::bool::weighted(0.7));
+    prop::collection::vec((prop::option::weighted(0.8, 0..2usize), reaches), 1..8)
+}
+
+fn holds(host: usize, voters: &[Voter], is_present: bool) -> bool {
+    let vote = |(named, reaches): &Voter| match named {
+        _ if !reaches[host] => S,
+        None => A,
+        Some(named) if *named == host => H,
+        Some(_) => E,
+    };
+    let votes: Vec<_> = voters.iter().map(vote).collect();
+    decide(situation(&votes, is_present), at(1)) != Drop
+}
+
+proptest! {
+    #[test]
+    fn design_2_no_partition_makes_a_second_holder(voters in voters(), was_present: bool) {
+        prop_assert!(!(holds(0, &voters, was_present) && holds(1, &voters, false)));
+    }
+
+    #[test]
+    fn design_2_the_address_goes_when_a_majority_names_another_even_unseen(voters in voters()) {
+        let against = voters.iter().filter(|(named, _)| *named == Some(1)).count();
+        prop_assert!(against * 2 <= voters.len() || !holds(0, &voters, true));
+    }
+
+    #[test]
+    fn design_2_stopping_voters_never_moves_the_address(running in prop::collection::vec(any::<bool>(), 1..8)) {
+        let voters: Vec<Voter> = running.iter().map(|runs| (runs.then_some(0), [true; 2])).collect();
+        prop_assert!(holds(0, &voters, true) && !holds(1, &voters, false));
+    }
+}

@@ -1,0 +1,123 @@
+//! The handle of the task that keeps all virtual IPs of a host.
+
+mod rounds;
+
+use crate::Authority;
+use crate::kernel::{Kernel, Mark};
+use redoubt_env::{Env, Task};
+use redoubt_metrics::{Page, Value};
+use rounds::{Report, Rounds};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use tokio::sync::watch;
+
+/// An address, and the master that it follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VirtualIp {
+    /// The master's name in logs and metrics.
+    pub instance: String,
+    /// The address.
+    pub ip: IpAddr,
+    /// The length of its network's prefix. It only helps to find the interface.
+    pub prefix: u8,
+    /// Who knows where the master is.
+    pub authority: Authority,
+}
+
+/// What all virtual IPs of a host share.
+#[derive(Clone)]
+pub struct Settings {
+    /// The name that this host has as a journal's writer, and in the operator's store.
+    pub host: String,
+    /// The mark on its virtual IPs.
+    pub mark: Mark,
+    /// Their interface. By default each goes to the interface whose network holds it.
+    pub interface: Option<String>,
+    /// The Sentinels' password.
+    pub sentinel_password: Option<String>,
+    /// Whether [`Keeper::stop`] leaves the addresses in place.
+    pub leave_on_stop: bool,
+}
+
+/// Keeps the virtual IPs of a host. If it is dropped, they expire.
+pub struct Keeper {
+    wanted: watch::Sender<Vec<VirtualIp>>,
+    reports: watch::Receiver<BTreeMap<IpAddr, Report>>,
+    task: Task<()>,
+}
+
+impl Keeper {
+    /// Starts a keeper. It touches nothing before the first [`Keeper::set`].
+    ///
+    /// # Errors
+    /// When no netlink socket can be opened.
+    pub fn start(env: &Env, settings: Settings) -> io::Result<Keeper> {
+        let (wanted, changes) = watch::channel(Vec::new());
+        let (reporter, reports) = watch::channel(BTreeMap::new());
+        let task = env.spawn(Rounds::new(env, settings, reporter)?.run(changes));
+        Ok(Keeper {
+            wanted,
+            reports,
+            task,
+        })
+    }
+
+    /// Replaces the list of virtual IPs. Any other address with this keeper's mark is removed, also if an earlier process added it.
+    pub fn set(&self, wanted: Vec<VirtualIp>) {
+        self.wanted.send_replace(wanted);
+    }
+
+    /// Adds the state of each virtual IP to `page`.
+    pub fn add_metrics(&self, page: &mut Page) {
+        let reports = self.reports.borrow();
+        let labelled = reports.iter().map(|(ip, report)| {
+            (
+                vec![("name", report.instance.clone()), ("address", ip.to_string())],
+                report,
+            )
+        });
+        page.gauges(
+            "virtual_ip_held",
+            "Whether this host has the address on a working interface",
+            labelled
+                .clone()
+                .map(|(labels, report)| (labels, report.is_held.into())),
+        );
+        page.gauges(
+            "virtual_ip_failing",
+            "Whether this host can't place, add or announce the address",
+            labelled
+                .clone()
+                .map(|(labels, report)| (labels, report.problem.is_some().into())),
+        );
+        page.gauges(
+            "virtual_ip_verdict",
+            "Where the master is, as far as this host can tell",
+            labelled.map(|(mut labels, report)| {
+                labels.push(("verdict", report.verdict.name().to_owned()));
+                (labels, Value::Whole(1))
+            }),
+        );
+    }
+
+    /// Removes the addresses, or makes them permanent if [`Settings::leave_on_stop`] is set.
+    pub async fn stop(self) {
+        drop(self.wanted);
+        self.task.await;
+    }
+}
+
+/// Removes the addresses of a keeper that has ended, except those that it left on purpose.
+///
+/// # Errors
+/// What the kernel says.
+pub async fn release(env: &Env, mark: Mark) -> io::Result<()> {
+    let mut kernel = Kernel::open(env, mark)?;
+    for address in kernel.read().await?.marked {
+        if !address.is_permanent {
+            kernel.remove(address.link, address.ip).await?;
+        }
+    }
+    Ok(())
+}

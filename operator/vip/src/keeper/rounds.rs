@@ -1,0 +1,201 @@
+//! The keeper's loop. Each round reads the interfaces, decides on every address and acts. It never waits for a voter.
+
+use super::{Settings, VirtualIp};
+use crate::authority::Watches;
+use crate::decide::{Decision, Situation, Verdict, decide};
+use crate::kernel::Kernel;
+use crate::limits::{RENEW_EVERY, TALLY_EVERY};
+use crate::network::Network;
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use tokio::sync::watch;
+
+/// What a round did with an address.
+#[derive(Clone)]
+pub(super) struct Report {
+    pub(super) instance: String,
+    pub(super) verdict: Verdict,
+    pub(super) is_held: bool,
+    pub(super) problem: Option<String>,
+    announced: Option<BootTime>,
+}
+
+pub(super) struct Rounds {
+    env: Env,
+    settings: Settings,
+    kernel: Kernel,
+    /// As of the start of the last round.
+    network: Network,
+    watches: Watches,
+    wanted: Vec<VirtualIp>,
+    reports: watch::Sender<BTreeMap<IpAddr, Report>>,
+}
+
+impl Rounds {
+    pub(super) fn new(
+        env: &Env,
+        settings: Settings,
+        reports: watch::Sender<BTreeMap<IpAddr, Report>>,
+    ) -> io::Result<Rounds> {
+        Ok(Rounds {
+            env: env.clone(),
+            kernel: Kernel::open(env, settings.mark)?,
+            settings,
+            network: Network::default(),
+            watches: Watches::default(),
+            wanted: Vec::new(),
+            reports,
+        })
+    }
+
+    /// Runs until the sender of `changes` is dropped.
+    pub(super) async fn run(mut self, mut changes: watch::Receiver<Vec<VirtualIp>>) {
+        let mut is_failing = false;
+        loop {
+            tokio::select! {
+                biased;
+                changed = changes.changed() => match changed {
+                    Ok(()) => self.want(&changes.borrow_and_update()),
+                    Err(_) => break,
+                },
+                () = self.next_round(), if is_failing || !self.wanted.is_empty() => {}
+            }
+            let outcome = self.round().await;
+            if !is_failing && let Err(error) = &outcome {
+                tracing::error!(%error, "can't update the virtual IPs");
+            }
+            is_failing = outcome.is_err();
+        }
+        if let Err(error) = self.finish().await {
+            tracing::error!(%error, "can't remove or leave the virtual IPs");
+        }
+    }
+
+    fn want(&mut self, wanted: &[VirtualIp]) {
+        self.wanted.clear();
+        for vip in wanted {
+            match self.wanted.iter().find(|first| first.ip == vip.ip) {
+                Some(first) => {
+                    tracing::warn!(ip = %vip.ip, follows = first.instance, ignored = vip.instance, "the virtual IP is listed twice")
+                }
+                None => self.wanted.push(vip.clone()),
+            }
+        }
+        let authorities = self.wanted.iter().map(|vip| &vip.authority);
+        self.watches.set(&self.env, &self.settings, authorities);
+    }
+
+    /// Waits until a verdict changes or the renewals are due.
+    async fn next_round(&mut self) {
+        let due = self.env.now().plus(RENEW_EVERY);
+        loop {
+            self.env.sleep(TALLY_EVERY).await;
+            let (now, reports) = (self.env.now(), self.reports.borrow());
+            let has_changed = |vip: &VirtualIp| {
+                let verdict = self.watches.verdict(&vip.authority, &self.network, now);
+                reports.get(&vip.ip).is_some_and(|last| last.verdict != verdict)
+            };
+            if now >= due || self.wanted.iter().any(has_changed) {
+                return;
+            }
+        }
+    }
+
+    async fn round(&mut self) -> io::Result<()> {
+        self.network = self.kernel.read().await?;
+        let (mut reports, mut kept) = (BTreeMap::new(), Vec::new());
+        for vip in self.wanted.clone() {
+            let last = self.reports.borrow().get(&vip.ip).cloned();
+            let (report, link) = self
+                .keep(&vip, last.as_ref().and_then(|last| last.announced))
+                .await;
+            report.log_changes(vip.ip, last.as_ref());
+            reports.insert(vip.ip, report);
+            kept.extend(link.map(|link| (link, vip.ip)));
+        }
+        self.reports.send_replace(reports);
+        for address in &self.network.marked {
+            if !kept.contains(&(address.link, address.ip)) {
+                self.kernel.remove(address.link, address.ip).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds, renews and announces an address as decided. Also returns the interface that is to keep it.
+    async fn keep(&mut self, vip: &VirtualIp, announced: Option<BootTime>) -> (Report, Option<u32>) {
+        let (ip, now, network) = (vip.ip, self.env.now(), &self.network);
+        let link = network.link_for(ip, vip.prefix, self.settings.interface.as_deref());
+        let is_present = network
+            .marked
+            .iter()
+            .any(|found| found.ip == ip && link == Ok(found.link));
+        let verdict = self.watches.verdict(&vip.authority, network, now);
+        let situation = Situation {
+            verdict,
+            has_link: link.is_ok(),
+            is_present,
+            announced,
+        };
+        let decision = decide(situation, now);
+        let mut report = Report {
+            instance: vip.instance.clone(),
+            verdict,
+            is_held: false,
+            problem: link.clone().err(),
+            announced,
+        };
+        let (Ok(link), Decision::Keep | Decision::Announce) = (link, decision) else {
+            return (report, None);
+        };
+        let added = match is_present {
+            true => self.kernel.renew(link, ip).await,
+            false => self.kernel.add(link, ip).await,
+        };
+        report.is_held = added.is_ok();
+        report.problem = added.err().map(|error| problem("add", "CAP_NET_ADMIN", &error));
+        if report.is_held && decision == Decision::Announce {
+            match self.kernel.announce(link, ip) {
+                Ok(()) => report.announced = Some(now),
+                Err(error) => report.problem = Some(problem("announce", "CAP_NET_RAW", &error)),
+            }
+        }
+        (report, Some(link))
+    }
+
+    async fn finish(&mut self) -> io::Result<()> {
+        for address in self.kernel.read().await?.marked {
+            if self.settings.leave_on_stop {
+                self.kernel.make_permanent(address.link, address.ip).await?;
+                tracing::info!(ip = %address.ip, "left the virtual IP in place");
+            } else {
+                self.kernel.remove(address.link, address.ip).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Report {
+    fn log_changes(&self, ip: IpAddr, last: Option<&Report>) {
+        let (instance, held) = (&self.instance, self.is_held);
+        if last.is_none_or(|last| (last.verdict, last.is_held) != (self.verdict, held)) {
+            tracing::info!(%ip, instance, verdict = self.verdict.name(), held, "the virtual IP has a new state");
+        }
+        if let Some(why) = &self.problem
+            && last.is_none_or(|last| last.problem != self.problem)
+        {
+            tracing::warn!(%ip, instance, why, "the virtual IP does not work on this host");
+        }
+    }
+}
+
+fn problem(verb: &str, capability: &str, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => format!("can't {verb} it without {capability}: {error}"),
+        _ => format!("can't {verb} it: {error}"),
+    }
+}

@@ -1,0 +1,206 @@
+//! Reads and changes addresses by netlink, and sends announcements on a packet socket.
+//!
+//! A virtual IP is added as a deprecated /32 or /128 without a route. The kernel accepts traffic for such an address, but does not
+//! pick it as a source. Nor can it become the primary address of a subnet, whose removal would take the host's own address along.
+
+use crate::frames;
+use crate::limits::LIFETIME_SECONDS;
+use crate::network::{Assigned, Link, Network};
+use futures_util::TryStreamExt;
+use nix::libc::{ARPHRD_ETHER, EADDRNOTAVAIL};
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
+use redoubt_env::{Env, Task};
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+};
+use rtnetlink::{AddressAddRequest, Handle};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+/// Tells a keeper's addresses from all others, also after a crash. The kernel stores it as the address's metric, which has no effect
+/// on an address without a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark(u32);
+
+impl Mark {
+    /// The mark of the keeper with this identity. It MUST stay the same in later versions, which take over the addresses of this one.
+    pub fn of(identity: &[u8]) -> Mark {
+        // The first byte keeps it far from the metrics that people choose.
+        Mark(0x5200_0000 | (crc32fast::hash(identity) >> 8))
+    }
+}
+
+pub(crate) struct Kernel {
+    mark: Mark,
+    netlink: Handle,
+    _connection: Task<()>,
+    /// The Ethernet interfaces by index, as of the last read.
+    ethernet: BTreeMap<u32, LinkAddr>,
+    /// Opened on first use, so that a host without virtual IPs needs no privileges.
+    packets: Option<OwnedFd>,
+}
+
+impl Kernel {
+    pub(crate) fn open(env: &Env, mark: Mark) -> io::Result<Kernel> {
+        let (connection, netlink, _) = rtnetlink::new_connection()?;
+        Ok(Kernel {
+            mark,
+            netlink,
+            _connection: env.spawn(connection),
+            ethernet: BTreeMap::new(),
+            packets: None,
+        })
+    }
+
+    pub(crate) async fn read(&mut self) -> io::Result<Network> {
+        let mut network = Network {
+            links: self.read_links()?,
+            ..Network::default()
+        };
+        let mut messages = self.netlink.address().get().execute();
+        while let Some(message) = messages.try_next().await.map_err(io_error)? {
+            if message
+                .attributes
+                .contains(&AddressAttribute::RoutePriority(self.mark.0))
+            {
+                network.marked.extend(assigned(&message));
+            } else {
+                network.own.extend(assigned(&message));
+            }
+        }
+        Ok(network)
+    }
+
+    /// Uses `getifaddrs`, the only way to get a [`LinkAddr`] without unsafe code.
+    fn read_links(&mut self) -> io::Result<Vec<Link>> {
+        self.ethernet.clear();
+        let links = nix::ifaddrs::getifaddrs()?.filter_map(|entry| {
+            let address = *entry.address?.as_link_addr()?;
+            let index = address.ifindex() as u32;
+            if address.hatype() == ARPHRD_ETHER {
+                self.ethernet.insert(index, address);
+            }
+            Some(Link {
+                index,
+                name: entry.interface_name,
+                is_up: entry
+                    .flags
+                    .contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_LOWER_UP),
+            })
+        });
+        Ok(links.collect())
+    }
+
+    /// Adds an address. It fails rather than mark an address that somebody else has just added.
+    pub(crate) async fn add(&self, link: u32, ip: IpAddr) -> io::Result<()> {
+        self.request(link, ip, LIFETIME_SECONDS)
+            .execute()
+            .await
+            .map_err(io_error)
+    }
+
+    pub(crate) async fn renew(&self, link: u32, ip: IpAddr) -> io::Result<()> {
+        let request = self.request(link, ip, LIFETIME_SECONDS);
+        request.replace().execute().await.map_err(io_error)
+    }
+
+    pub(crate) async fn make_permanent(&self, link: u32, ip: IpAddr) -> io::Result<()> {
+        let request = self.request(link, ip, u32::MAX);
+        request.replace().execute().await.map_err(io_error)
+    }
+
+    pub(crate) async fn remove(&self, link: u32, ip: IpAddr) -> io::Result<()> {
+        let message = self.request(link, ip, LIFETIME_SECONDS).message_mut().clone();
+        match self
+            .netlink
+            .address()
+            .del(message)
+            .execute()
+            .await
+            .map_err(io_error)
+        {
+            // It has just expired.
+            Err(error) if error.raw_os_error() == Some(EADDRNOTAVAIL) => Ok(()),
+            removed => removed.inspect(|()| tracing::info!(%ip, "removed the virtual IP")),
+        }
+    }
+
+    fn request(&self, link: u32, ip: IpAddr, lifetime_seconds: u32) -> AddressAddRequest {
+        let (prefix, flags) = match ip {
+            IpAddr::V4(_) => (32, AddressFlags::Noprefixroute),
+            // Duplicate address detection takes a second, and fails for good if the previous holder still answers.
+            IpAddr::V6(_) => (128, AddressFlags::Noprefixroute | AddressFlags::Nodad),
+        };
+        // The preferred lifetime stays zero, which deprecates the address.
+        let mut lifetimes = CacheInfo::default();
+        lifetimes.ifa_valid = lifetime_seconds;
+        let mut request = self.netlink.address().add(link, ip, prefix);
+        request.message_mut().attributes.extend([
+            AddressAttribute::Flags(flags),
+            AddressAttribute::CacheInfo(lifetimes),
+            AddressAttribute::RoutePriority(self.mark.0),
+        ]);
+        request
+    }
+
+    /// Announces an address, if its interface is Ethernet.
+    pub(crate) fn announce(&mut self, link: u32, ip: IpAddr) -> io::Result<()> {
+        let Some((address, mac)) = self
+            .ethernet
+            .get(&link)
+            .and_then(|link| Some((link, link.addr()?)))
+        else {
+            return Ok(());
+        };
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let packets = match &mut self.packets {
+            Some(packets) => packets,
+            // Without a protocol, the socket receives nothing.
+            none => none.insert(socket(AddressFamily::Packet, SockType::Raw, flags, None)?),
+        };
+        let frame = frames::announcement(ip, mac);
+        sendto(packets.as_raw_fd(), &frame, address, MsgFlags::empty())?;
+        Ok(())
+    }
+}
+
+fn assigned(message: &AddressMessage) -> Option<Assigned> {
+    // Where both attributes exist, `Address` may be the peer's.
+    let ip = message
+        .attributes
+        .iter()
+        .fold(None, |found, attribute| match attribute {
+            AddressAttribute::Local(ip) => Some(*ip),
+            AddressAttribute::Address(ip) => found.or(Some(*ip)),
+            _ => found,
+        })?;
+    let header = &message.header;
+    let avoided = AddressHeaderFlags::Tentative | AddressHeaderFlags::Deprecated;
+    Some(Assigned {
+        link: header.index,
+        ip,
+        prefix: header.prefix_len,
+        is_preferred: header.scope == AddressScope::Universe && !header.flags.intersects(avoided),
+        is_permanent: header.flags.contains(AddressHeaderFlags::Permanent),
+    })
+}
+
+fn io_error(error: rtnetlink::Error) -> io::Error {
+    match error {
+        rtnetlink::Error::NetlinkError(message) => message.to_io(),
+        other => io::Error::other(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn design_2_the_mark_is_the_same_in_every_version() {
+        assert_eq!(Mark::of(b"123456789"), Mark(0x52cb_f439));
+    }
+}

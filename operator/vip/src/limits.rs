@@ -1,0 +1,23 @@
+//! The periods and limits of this crate.
+
+use std::time::Duration;
+
+/// How often each voter is asked. The voters take turns, so news arrives sooner than this.
+pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
+/// A connection that gives no answer for this long is replaced: it may be half-open.
+pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
+/// An answer counts for at least this long, however short the lease is.
+pub(crate) const ANSWER_LIFE_MIN: Duration = ASK_EVERY.saturating_mul(2);
+/// How long a change of the operator's store may stay unread. It covers an election.
+pub(crate) const UNREAD_MAX: Duration = Duration::from_secs(5);
+/// The longest reply of a Sentinel.
+pub(crate) const REPLY_BYTES_MAX: usize = 4096;
+
+/// How often the answers are tallied. That takes no I/O.
+pub(crate) const TALLY_EVERY: Duration = Duration::from_millis(100);
+/// How often the interfaces are read and the addresses renewed.
+pub(crate) const RENEW_EVERY: Duration = Duration::from_millis(500);
+/// The kernel removes an address this long after its last renewal.
+pub(crate) const LIFETIME_SECONDS: u32 = 2;
+/// How often an address is announced. Announcements never stop, since a host can't see that a distant link has come back.
+pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);

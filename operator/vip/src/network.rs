@@ -1,0 +1,124 @@
+//! The host's interfaces and addresses at one moment, and where a virtual IP belongs among them. Pure.
+
+use std::net::IpAddr;
+
+/// A network interface.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    /// Whether it is switched on and has a carrier.
+    pub(crate) is_up: bool,
+}
+
+/// An address on an interface.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Assigned {
+    pub(crate) link: u32,
+    pub(crate) ip: IpAddr,
+    pub(crate) prefix: u8,
+    /// Whether the kernel picks it as a source before a virtual IP: it is global, and neither tentative nor deprecated.
+    pub(crate) is_preferred: bool,
+    pub(crate) is_permanent: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Network {
+    pub(crate) links: Vec<Link>,
+    /// The addresses with this keeper's mark.
+    pub(crate) marked: Vec<Assigned>,
+    /// All other addresses.
+    pub(crate) own: Vec<Assigned>,
+}
+
+impl Network {
+    pub(crate) fn is_own(&self, ip: IpAddr) -> bool {
+        self.own.iter().any(|own| own.ip == ip)
+    }
+
+    /// The index of the interface for a virtual IP, or why there is none.
+    ///
+    /// The interface needs an address of the same family. Otherwise the virtual IP would become the source of the host's connections.
+    pub(crate) fn link_for(&self, ip: IpAddr, prefix: u8, interface: Option<&str>) -> Result<u32, String> {
+        if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
+            return Err("it is not a unicast address of a network".to_owned());
+        }
+        if self.is_own(ip) {
+            return Err("it is one of the host's own addresses".to_owned());
+        }
+        let candidates = self.own.iter().filter(|own| own.is_preferred).filter_map(|own| {
+            let link = self.links.iter().find(|link| link.index == own.link)?;
+            let common = common_bits(ip, own.ip)?;
+            let fits = interface.map_or(common >= prefix.min(own.prefix).into(), |name| name == link.name);
+            fits.then_some((link, common >= own.prefix.into(), own.prefix))
+        });
+        // As in routing, the narrowest network that holds the address wins.
+        let best = candidates.max_by_key(|&(link, holds, prefix)| (holds, prefix, link.is_up));
+        match (best, interface) {
+            (Some((link, ..)), _) if link.is_up => Ok(link.index),
+            (Some((link, ..)), _) => Err(format!("the interface {} is down", link.name)),
+            (None, Some(name)) => Err(format!("no interface {name} has a global address of its family")),
+            (None, None) => Err("no interface has an address in its network".to_owned()),
+        }
+    }
+}
+
+/// The length of the common prefix of two addresses of one family.
+fn common_bits(a: IpAddr, b: IpAddr) -> Option<u32> {
+    match (a, b) {
+        (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+        (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn design_2_rows_of_interfaces() {
+        let link = |index| Link {
+            index,
+            name: format!("eth{index}"),
+            is_up: index != 3,
+        };
+        let own = |link, ip: &str, prefix| Assigned {
+            link,
+            ip: ip.parse().unwrap(),
+            prefix,
+            is_preferred: !ip.starts_with("fe80"),
+            is_permanent: true,
+        };
+        let network = Network {
+            links: (1..=3).map(link).collect(),
+            marked: vec![own(1, "192.0.2.1", 32)],
+            own: vec![
+                own(1, "10.0.0.1", 8),
+                own(1, "fd00::1", 128),
+                own(2, "10.2.0.1", 24),
+                own(2, "fe80::1", 64),
+                own(3, "10.3.0.1", 24),
+            ],
+        };
+        let rows = [
+            ("10.9.0.9", 24, None, Ok(1)),
+            ("10.9.0.9", 8, None, Ok(1)),
+            ("10.2.0.9", 32, None, Ok(2)),
+            ("fd00::9", 64, None, Ok(1)),
+            ("192.0.2.9", 24, Some("eth2"), Ok(2)),
+            ("192.0.2.9", 24, None, Err("in its network")),
+            ("10.3.0.9", 24, None, Err("eth3 is down")),
+            ("10.2.0.1", 24, Some("eth1"), Err("host's own")),
+            ("fd00::9", 64, Some("eth2"), Err("of its family")),
+            ("10.2.0.9", 24, Some("eth9"), Err("no interface eth9")),
+            ("224.0.0.1", 24, Some("eth1"), Err("unicast")),
+        ];
+        for (ip, prefix, interface, expected) in rows {
+            match (network.link_for(ip.parse().unwrap(), prefix, interface), expected) {
+                (Err(why), Err(part)) => assert!(why.contains(part), "{ip}: {why}"),
+                (found, expected) => assert_eq!(found.ok(), expected.ok(), "{ip}"),
+            }
+        }
+    }
+}

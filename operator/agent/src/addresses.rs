@@ -2,16 +2,16 @@
 
 mod flags;
 
-pub use flags::AddressFlags;
+pub(crate) use flags::AddressFlags;
 
 use redoubt_env::Env;
-use redoubt_metrics::Page;
 use redoubt_types::JournalName;
-use redoubt_vip::{Authority, Keeper, Mark, Question, Settings, VirtualIp};
+use redoubt_vip::{Authority, Keeper, Mark, Metrics, Question, Settings, VirtualIp};
 use redoubt_workload::{Kind, Workload, master_key};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use tokio::sync::watch;
 
 /// The virtual IPs of this host.
 pub(crate) struct Addresses {
@@ -20,7 +20,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Touches no address before the first [`Addresses::set`]. `dir` must exist.
+    /// Touches no address before [`Addresses::follow`]. `dir` must exist.
     pub(crate) fn start(env: &Env, host: &str, dir: &Path, flags: &AddressFlags) -> io::Result<Addresses> {
         let settings = Settings {
             host: host.to_owned(),
@@ -35,15 +35,22 @@ impl Addresses {
         })
     }
 
-    /// Keeps the addresses of these workloads from now on, and removes those of all others.
-    pub(crate) fn set(&self, workloads: &[Workload]) {
+    /// Keeps the addresses of the current workloads, and removes those of all others. Runs for as long as the sender exists.
+    pub(crate) async fn follow(&self, mut workloads: watch::Receiver<Vec<Workload>>) {
+        workloads.mark_changed();
+        while workloads.changed().await.is_ok() {
+            self.set(&workloads.borrow_and_update());
+        }
+    }
+
+    fn set(&self, workloads: &[Workload]) {
         let mut wanted = self.of_flags.clone();
         wanted.extend(workloads.iter().filter_map(virtual_ips).flatten());
         self.keeper.set(wanted);
     }
 
-    pub(crate) fn add_metrics(&self, page: &mut Page) {
-        self.keeper.add_metrics(page);
+    pub(crate) fn metrics(&self) -> Metrics {
+        self.keeper.metrics()
     }
 
     /// Removes the addresses, or leaves them for maintenance.

@@ -1,5 +1,6 @@
 //! The agent's settings.
 
+use crate::addresses::AddressFlags;
 use crate::render::{Host, Role};
 use clap::{Parser, ValueEnum};
 use redoubt_client::refuse_url;
@@ -15,6 +16,10 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-agent", version)]
 pub(crate) struct Flags {
+    // Not a clap subcommand, for which the configuration file could not supply the required flags.
+    /// Do this and exit, instead of running the agent.
+    #[arg(value_enum)]
+    pub(crate) command: Option<Command>,
     /// The host's name in the operator's declaration.
     #[arg(long, value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
     pub(crate) name: String,
@@ -55,9 +60,17 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) connection_rate_max: u32,
     #[command(flatten)]
+    pub(crate) addresses: AddressFlags,
+    #[command(flatten)]
     pub(crate) executor: ExecutorFlags,
     #[command(flatten)]
     pub(crate) tls: ClusterTls,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Command {
+    /// Remove the virtual IPs of an agent that has ended, except those that it left for maintenance.
+    ReleaseAddresses,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -82,6 +95,7 @@ impl Flags {
                 self.listen
             ));
         }
+        self.addresses.virtual_ips()?;
         let ip = self.advertise.unwrap_or(self.listen.ip());
         if ip.is_unspecified() {
             return Err(format!(

@@ -9,6 +9,7 @@
 //! `check`, `record`, `render` and `health` are pure. The agent does not know why a workload is wanted, or whether a process that exists
 //! does its work.
 
+mod addresses;
 mod check;
 mod client;
 mod directory;

@@ -1,7 +1,8 @@
 //! Starts and stops the agent. Its workloads keep running when it stops.
 
+use crate::addresses::Addresses;
 use crate::directory::Directory;
-use crate::flags::{Flags, RunnerKind};
+use crate::flags::{Command, Flags, RunnerKind};
 use crate::render::Host;
 use crate::runner::{Runner, Systemd, launcher};
 use crate::workloads::Workloads;
@@ -26,6 +27,10 @@ pub fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     let service = Service::start(source);
+    if flags.command == Some(Command::ReleaseAddresses) {
+        let release = async { Ok(Addresses::release(&Env::real(), &flags.dir).await?) };
+        return exit_code(block_on(release));
+    }
     let host = match flags.host() {
         Ok(host) => host,
         Err(why) => {
@@ -37,7 +42,11 @@ pub fn main() -> ExitCode {
     if let Err(error) = raise_open_files() {
         tracing::warn!(%error, "the limit of open files can't be raised");
     }
-    match block_on(run(flags, host, service)) {
+    exit_code(block_on(run(flags, host, service)))
+}
+
+fn exit_code(outcome: Result<(), Box<dyn Error>>) -> ExitCode {
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");
@@ -74,6 +83,8 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
     let listener = port::listen(&env, flags.listen, &flags.tls, &ports).await?;
     let runner = Runner::new(&env, &directory, systemd, flags.stop_timeout);
     let workloads = Arc::new(Workloads::open(&env, host, directory, runner).await?);
+    let towards_nodes = flags.tls.reloadable_towards_nodes(&env, &ports.reloads)?;
+    let addresses = Addresses::start(&towards_nodes, &flags.name, &flags.dir, &flags.addresses)?;
 
     let is_open_to_all = flags.is_open_to_all();
     let _metrics = match &flags.metrics {
@@ -85,9 +96,11 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
                 ports: ports.clone(),
             };
             let (workloads, executor) = (Arc::clone(&workloads), executor.clone());
+            let of_addresses = addresses.metrics();
             let page = move || {
                 let mut page = metrics::page(&workloads, is_open_to_all);
                 executor.add_metrics(&mut page);
+                of_addresses.add_to(&mut page);
                 std::future::ready(page)
             };
             let serving = redoubt_metrics::serve(&env, place, page).await;
@@ -105,8 +118,10 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
         biased;
         _ = terminate.recv() => tracing::info!("stopping at SIGTERM; the workloads keep running"),
         _ = interrupt.recv() => tracing::info!("stopping at SIGINT; the workloads keep running"),
+        () = addresses.follow(workloads.current()) => {}
         served = port::serve(&env, listener, &flags.name, &workloads) => served?,
     }
     env.tell_service_manager(ServiceState::Stopping);
+    addresses.stop().await;
     Ok(())
 }

@@ -68,9 +68,25 @@ impl Keeper {
         self.wanted.send_replace(wanted);
     }
 
+    /// The source of its metrics.
+    pub fn metrics(&self) -> Metrics {
+        Metrics(self.reports.clone())
+    }
+
+    /// Removes the addresses, or makes them permanent if [`Settings::leave_on_stop`] is set.
+    pub async fn stop(self) {
+        drop(self.wanted);
+        self.task.await;
+    }
+}
+
+/// Reads the state of a [`Keeper`].
+pub struct Metrics(watch::Receiver<BTreeMap<IpAddr, Report>>);
+
+impl Metrics {
     /// Adds the state of each virtual IP to `page`.
-    pub fn add_metrics(&self, page: &mut Page) {
-        let reports = self.reports.borrow();
+    pub fn add_to(&self, page: &mut Page) {
+        let reports = self.0.borrow();
         let labelled = reports.iter().map(|(ip, report)| {
             (
                 vec![("name", report.instance.clone()), ("address", ip.to_string())],
@@ -99,12 +115,6 @@ impl Keeper {
                 (labels, Value::Whole(1))
             }),
         );
-    }
-
-    /// Removes the addresses, or makes them permanent if [`Settings::leave_on_stop`] is set.
-    pub async fn stop(self) {
-        drop(self.wanted);
-        self.task.await;
     }
 }
 

@@ -20,5 +20,5 @@ mod kernel;
 mod limits;
 
 pub use authority::{Authority, Question};
-pub use keeper::{Keeper, Settings, VirtualIp, release};
+pub use keeper::{Keeper, Metrics, Settings, VirtualIp, release};
 pub use kernel::Mark;

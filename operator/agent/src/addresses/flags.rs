@@ -10,9 +10,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// The agent's flags for virtual IPs.
-#[derive(Clone, Debug, Default, clap::Args)]
-pub struct AddressFlags {
+#[derive(Debug, clap::Args)]
+pub(crate) struct AddressFlags {
     /// Virtual IPs of masters that no operator manages, separated by commas. `journal:NAME=IP/PREFIX` follows the writer of a
     /// journal; this host's cell must have the agent's name. `sentinel:NAME=IP/PREFIX` follows a master that Sentinels monitor.
     #[arg(long, value_name = "KIND:NAME=IP/PREFIX", value_delimiter = ',', value_parser = parse_virtual_ip)]
@@ -64,7 +63,8 @@ impl AddressFlags {
         let Some(path) = &self.sentinel_password_file else {
             return Ok(None);
         };
-        let explain = |error| io::Error::other(format!("--sentinel-password-file {}: {error}", path.display()));
+        let explain =
+            |error| io::Error::other(format!("--sentinel-password-file {}: {error}", path.display()));
         read_password(&**env.files(), path).map(Some).map_err(explain)
     }
 }

@@ -32,7 +32,7 @@ guides! {
 
     design_2_the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
 
-    // design_3_the_guide_to_the_members_file_works: "docs/members-file.md",
+    design_3_the_guide_to_the_members_file_works: "docs/members-file.md",
 
     design_4_the_guide_to_the_executor_works: "docs/executor.md",
 }

@@ -1,1 +1,266 @@
-//! SKELETON
+//! Design 3 over real journal nodes and a real etcd. The table of rows is in `operator/members`, beside the planner.
+
+mod edits;
+mod service;
+
+use crate::lab::{A1, A2, A3, CLIENT, EAST, Host, Lab, PATIENCE, clusters, output_of};
+use redoubt_agent::Agents;
+use redoubt_env::Env;
+use redoubt_executor::{Executor, ExecutorFlags};
+use redoubt_members::{Plan, Quorum, Service};
+use redoubt_security::{ClusterTls, Reloads};
+use redoubt_tests::{binary, eventually};
+use redoubt_workload::{Fleet, Token};
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const PLAN_PAUSE: Duration = Duration::from_millis(200);
+
+#[tokio::test]
+async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
+    let Some(lab) = Lab::enter() else { return };
+    let start = |host: Host, dir: &str| {
+        let mut node = host.command(binary("redoubt-journal"));
+        lab.spawn(
+            host.name,
+            node.args(["--name", host.name, "--listen", &host.at(7100), "--dir", dir]),
+        )
+    };
+    let text = EAST
+        .map(|host| format!("[members.{host}]\naddress = '{}'\n", host.at(7100)))
+        .concat();
+    lab.write("members.toml", &text);
+    let nodes = EAST.map(|host| start(host, host.name));
+    let fresh = || quorum(&lab, Service::Journal, &[]);
+    let (mut first, mut second) = (fresh(), fresh());
+    let is_step = |plan: &Plan| matches!(plan, Plan::Take { .. });
+    let (plan, _) = tokio::join!(watch(&mut first, is_step), watch(&mut second, is_step));
+    let Plan::Take { step, .. } = plan else {
+        unreachable!()
+    };
+    assert!(!step.needs_lease());
+    for (host, node) in EAST.iter().zip(&nodes) {
+        node.freeze();
+        output_of(
+            Command::new("cp")
+                .args(["-a", host.name, &format!("{host}-empty")])
+                .current_dir(lab.dir()),
+        );
+        node.thaw();
+    }
+    let outcomes = tokio::join!(
+        first.perform(&step, Token::NONE),
+        second.perform(&step, Token::NONE)
+    );
+    println!("{}; {}", outcomes.0.unwrap(), outcomes.1.unwrap());
+    watch(&mut first, is_settled).await;
+    let founders = service::voters(Service::Journal, &first.endpoints()).await;
+
+    // This is what a bootstrap leaves if it ends after its first node.
+    for node in nodes {
+        node.kill().await;
+    }
+    let _nodes = [start(A1, "a1"), start(A2, "a2-empty"), start(A3, "a3-empty")];
+    let mut third = fresh();
+    assert!(
+        third
+            .perform(&step, Token::NONE)
+            .await
+            .unwrap()
+            .starts_with("skipped")
+    );
+    assert!(settle(&mut third).await[0].starts_with("finish the bootstrap"));
+    assert_eq!(
+        service::voters(Service::Journal, &third.endpoints()).await,
+        founders
+    );
+
+    // The first line that can be read leads to all members.
+    lab.write("members.toml", &text[..text.len() / 2]);
+    eventually("all endpoints", PATIENCE, || async {
+        let mut fourth = fresh();
+        assert!(matches!(fourth.plan().await, Plan::Refuse(why) if why.contains("line 4")));
+        (fourth.endpoints() == EAST.map(|host| host.at(7100)))
+            .then_some(())
+            .ok_or("no quorum")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
+    let Some(lab) = Lab::enter() else { return };
+    for host in EAST {
+        lab.start_agent(host, &[]).await;
+    }
+    lab.declare(&clusters(&EAST));
+    lab.write_members(&[("j1", A1), ("j2", A2), ("j3", A3)]);
+    let text = fs::read_to_string(lab.dir().join("members.toml")).unwrap();
+    lab.plan_until("the first step", |plan| {
+        plan.tasks.iter().any(|task| task["what"] == "start j1 on a1")
+    })
+    .await;
+
+    // The first file gives j3 an address that its host lacks.
+    lab.write("members.toml", &text.replace(&A3.at(7100), &CLIENT.at(7100)));
+    lab.start_operator("op-1", CLIENT, &[]);
+    let mut observer = quorum(&lab, Service::Journal, &EAST);
+    watch(&mut observer, |plan| {
+        format!("{plan:?}").contains("assign requested address")
+    })
+    .await;
+    lab.write("members.toml", &text);
+    lab.settled().await;
+    let endpoints = EAST.map(|host| host.at(7100));
+    let founders = service::voters(Service::Journal, &endpoints).await;
+
+    lab.write("members.toml", &format!("hung-after = '1s'\n{text}"));
+    let hung = lab.process(A2, "j2", "node").unwrap();
+    hung.freeze();
+    hung.ended().await;
+    lab.write("members.toml", &text);
+    watch(&mut observer, is_settled).await;
+    assert_eq!(service::voters(Service::Journal, &endpoints).await, founders);
+
+    lab.write("members.toml", &format!("replace-after = '2s'\n{text}"));
+    let damaged = lab.process(A3, "j3", "node").unwrap();
+    let data = lab.workload_dir(A3, "j3").join("data");
+    damaged.freeze();
+    fs::rename(&data, lab.dir().join("lost")).unwrap();
+    fs::write(&data, "not a directory").unwrap();
+    damaged.kill().await;
+    eventually("a new directory", PATIENCE, || async { fs::read_dir(&data) }).await;
+    lab.write("members.toml", &text);
+    watch(&mut observer, is_settled).await;
+    let voters = service::voters(Service::Journal, &endpoints).await;
+    assert_eq!(voters[..2], founders[..2]);
+    assert_ne!(voters[2].id, founders[2].id);
+
+    lab.write("members.toml", "");
+    lab.plan_until("the refusal", |plan| {
+        format!("{:?}", plan.notes).contains("it lists no members")
+    })
+    .await;
+    assert!(
+        lab.events()
+            .await
+            .iter()
+            .any(|event| event.what == "remove j3 from the members")
+    );
+}
+
+#[tokio::test]
+async fn design_3_etcd_runs_with_tls_and_a_wiped_founder_makes_no_cluster_by_itself() {
+    let Some(lab) = Lab::enter() else { return };
+    lab.start_agent(A1, &[]).await;
+    let (certs, ip) = (lab.dir().join("certs"), A1.ip().to_string());
+    output_of(
+        Command::new(binary("redoubt"))
+            .arg("certs")
+            .arg(&certs)
+            .args(["--node", &ip]),
+    );
+    let [ca, cert, key] = ["ca", "cert", "key"].map(|name| certs.join(format!("node-{ip}/{name}.pem")));
+    let text = format!(
+        "tls = {{ ca = {ca:?}, cert = {cert:?}, key = {key:?} }}
+         settings = {{ trusted-ca-file = {ca:?}, cert-file = {cert:?}, key-file = {key:?}, client-cert-auth = true }}
+         members.e1 = {{ host = 'a1', address = '{ip}:2380', client = 'https://{ip}:2379' }}"
+    );
+    lab.write("etcd-members.toml", &text);
+    let mut quorum = quorum(&lab, Service::Etcd, &[A1]);
+    assert_eq!(
+        settle(&mut quorum).await,
+        [
+            "bootstrap etcd with e1 on a1",
+            "seal e1 on a1",
+            "restart e1 on a1"
+        ]
+    );
+
+    let founder = lab.process(A1, "e1", "etcd").unwrap();
+    let data = lab.workload_dir(A1, "e1").join("data");
+    founder.freeze();
+    fs::rename(&data, lab.dir().join("lost")).unwrap();
+    founder.kill().await;
+    let refusal = || async {
+        founder
+            .log()
+            .find("cannot fetch cluster info")
+            .ok_or("it is not logged")
+    };
+    eventually("etcd's refusal to start", PATIENCE, refusal).await;
+    assert!(!data.join("member/wal").exists());
+}
+
+#[tokio::test]
+async fn design_3_a_file_counts_only_once_it_has_read_the_same_twice() {
+    let Some(lab) = Lab::enter() else { return };
+    lab.write("members.toml", "count = 3\n");
+    let mut quorum = quorum(&lab, Service::Journal, &[]);
+    let write = async { lab.write("members.toml", "count = 3\n[members") };
+    let (plan, _) = futures_util::join!(quorum.plan(), write);
+    assert!(
+        matches!(&plan, Plan::Wait(why) if why.ends_with("is being written")),
+        "{plan:?}"
+    );
+    assert!(matches!(quorum.plan().await, Plan::Refuse(why) if why.contains("line 2")));
+}
+
+fn file_name(service: Service) -> &'static str {
+    match service {
+        Service::Journal => "members.toml",
+        Service::Etcd => "etcd-members.toml",
+    }
+}
+
+/// The library, as an operator with these hosts uses it.
+fn quorum(lab: &Lab, service: Service, hosts: &[Host]) -> Quorum {
+    let (env, tls) = (Env::real(), ClusterTls::default());
+    let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
+    let agents = Agents::new(&env, &executor, &tls, &Reloads::default()).unwrap();
+    let fleet = Fleet::new(&env);
+    for host in hosts {
+        fleet.insert(host.name, Arc::new(agents.site(host.name, &host.agent_address())));
+    }
+    Quorum::new(
+        &env,
+        &executor,
+        &fleet,
+        &tls,
+        service,
+        &lab.dir().join(file_name(service)),
+    )
+}
+
+fn is_settled(plan: &Plan) -> bool {
+    *plan == Plan::Settled
+}
+
+/// Plans until a plan meets the condition.
+async fn watch(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) -> Plan {
+    let began = Instant::now();
+    loop {
+        let plan = quorum.plan().await;
+        if condition(&plan) {
+            return plan;
+        }
+        assert!(began.elapsed() < PATIENCE, "the plan is still {plan:?}");
+        tokio::time::sleep(PLAN_PAUSE).await;
+    }
+}
+
+/// Takes steps until none is left, and returns them.
+async fn settle(quorum: &mut Quorum) -> Vec<String> {
+    let mut steps = Vec::new();
+    for task in 1..20 {
+        let plan = watch(quorum, |plan| matches!(plan, Plan::Settled | Plan::Take { .. })).await;
+        let Plan::Take { step, .. } = plan else {
+            return steps;
+        };
+        quorum.perform(&step, Token { epoch: 1, task }).await.unwrap();
+        steps.push(step.to_string());
+    }
+    panic!("the steps do not end: {steps:?}");
+}

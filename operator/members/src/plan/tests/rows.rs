@@ -49,8 +49,8 @@ const ROWS: &[Row] = &[
     ("the first file had a bad setting", &[Etcd], &[Nothing, Setting(BAD), Run(9), File("a1")], "discard a1, bootstrap a1, seal a1, restart a1", SETTLED),
     ("new, but an unlisted host is silent", BOTH, &[Nothing, On(&[9], SilenceAgent)], "", "h9 is silent and may have data"),
     ("new, but members without hosts are silent", BOTH, &[Nothing, NoHosts], "", "a has no host and may have data"),
-    ("data on unlisted hosts", &[Etcd], &[On(&[1, 2, 3], Corrupt), Run(90), File("d4")], "", "a on h1 may have data"),
-    ("data on unlisted hosts", &[Journal], &[On(&[1, 2, 3], Corrupt), Run(90), File("d4")], "start d4", "a on h1 may have data"),
+    ("data on unlisted hosts", &[Etcd], &[On(&[1, 2, 3], Corrupt), Run(230), File("d4")], "", "a on h1 may have data"),
+    ("data on unlisted hosts", &[Journal], &[On(&[1, 2, 3], Corrupt), Run(230), File("d4")], "start d4", "a on h1 may have data"),
     ("a majority is wiped", BOTH, &[On(&[1, 2], Wipe)], "", "no quorum"),
 
     ("grow", BOTH, &[File("a1 b2 c3 d4 e5")], "+d4, +e5", SETTLED),

@@ -1,0 +1,323 @@
+//! Random edits of the file under writes, each with a crash at a random step. `MEMBER_EDITS` and `MEMBER_SEED` choose the run.
+
+use super::service::{self, Voter, Writer};
+use super::{file_name, is_settled, quorum, watch};
+use crate::lab::{A1, CLIENT, HOSTS, Host, Lab, PATIENCE, Process, clusters, setting};
+use redoubt_members::{Plan, Quorum, Service};
+use redoubt_tests::{Dice, eventually};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, Instant};
+
+/// A member has one of these peer ports. etcd's client port is one lower.
+const PORTS: [u16; 2] = [2380, 2390];
+const WRITE_PAUSE: Duration = Duration::from_millis(50);
+
+#[tokio::test]
+async fn design_3_the_journal_loses_no_write_in_random_edits_with_crashes() {
+    let Some(lab) = Lab::enter() else { return };
+    edit_under_writes(lab, Service::Journal).await;
+}
+
+#[tokio::test]
+async fn design_3_etcd_loses_no_write_in_random_edits_with_crashes() {
+    let Some(lab) = Lab::enter() else { return };
+    // The operator needs a journal for its lease.
+    lab.write_members(&[("journal-1", A1)]);
+    edit_under_writes(lab, Service::Etcd).await;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Edit {
+    Add,
+    Remove,
+    Swap,
+    Move,
+    Rename,
+    Port,
+    Setting,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Crash {
+    Operator,
+    Agent,
+    Member,
+    /// All three at once.
+    All,
+    /// The operator dies, and the edit is undone.
+    Undo,
+    Wipe,
+}
+
+#[derive(Clone)]
+struct Entry {
+    name: String,
+    host: Host,
+    port: u16,
+    setting: u64,
+}
+
+struct Run {
+    lab: Lab,
+    service: Service,
+    dice: Dice,
+    entries: Vec<Entry>,
+    agents: BTreeMap<Host, Process>,
+    operator: Process,
+    observer: Quorum,
+    voters: Vec<Voter>,
+    /// The ids of the members that have lost their disks.
+    wiped: Vec<String>,
+}
+
+async fn edit_under_writes(lab: Lab, service: Service) {
+    let (edits, seed) = (setting("MEMBER_EDITS", 3), setting("MEMBER_SEED", 1));
+    println!("MEMBER_EDITS={edits} MEMBER_SEED={seed}");
+    let mut run = Run::start(lab, service, Dice::new(seed, service as u64)).await;
+    run.pass_some_steps().await;
+    run.crash_operator().await;
+    run.settle().await;
+
+    let endpoint = |host: Host, port| match service {
+        Service::Journal => host.at(port),
+        Service::Etcd => format!("http://{}", host.at(port - 1)),
+    };
+    let endpoints = HOSTS.map(|host| PORTS.map(|port| endpoint(host, port))).concat();
+    let mut writer = Writer::new(service, &run.observer.endpoints(), endpoints).await;
+    let acknowledged = Cell::new(0);
+    let writing = async {
+        loop {
+            writer.write(acknowledged.get()).await;
+            acknowledged.set(acknowledged.get() + 1);
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+    };
+    let editing = async {
+        for round in 1..=edits {
+            run.round(round).await;
+            let before = acknowledged.get();
+            eventually("another write", PATIENCE, || async {
+                (acknowledged.get() > before).then_some(()).ok_or("none")
+            })
+            .await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = editing => {}
+        _ = writing => {}
+    }
+    for endpoint in run.observer.endpoints() {
+        let numbers = service::numbers(service, &endpoint).await;
+        let lost: Vec<_> = (0..acknowledged.get())
+            .filter(|number| !numbers.contains(number))
+            .collect();
+        assert!(lost.is_empty(), "{endpoint} has lost {lost:?}");
+    }
+    println!("{service:?}: every member has all {} writes", acknowledged.get());
+}
+
+impl Run {
+    async fn start(lab: Lab, service: Service, dice: Dice) -> Run {
+        let mut agents = BTreeMap::new();
+        for host in HOSTS {
+            agents.insert(host, lab.start_agent(host, &[]).await);
+        }
+        lab.declare(&clusters(&HOSTS));
+        let entry = |&host| Entry {
+            name: format!("first-{host}"),
+            host,
+            port: PORTS[0],
+            setting: 0,
+        };
+        let entries: Vec<_> = HOSTS[..3].iter().map(entry).collect();
+        write_file(&lab, service, &entries);
+        Run {
+            operator: lab.start_operator("op-1", CLIENT, &[]),
+            observer: quorum(&lab, service, &HOSTS),
+            lab,
+            service,
+            dice,
+            entries,
+            agents,
+            voters: Vec::new(),
+            wiped: Vec::new(),
+        }
+    }
+
+    async fn round(&mut self, round: u64) {
+        let (began, before) = (Instant::now(), self.entries.clone());
+        let (edit, edited) = self.edit(round);
+        let mut crashes = vec![
+            Crash::Operator,
+            Crash::Agent,
+            Crash::Member,
+            Crash::All,
+            Crash::Undo,
+        ];
+        // These edits pass through two voters, and no quorum of two survives the loss of a disk.
+        if before.len() > 3 || !matches!(edit, Edit::Rename | Edit::Port) {
+            crashes.extend([Crash::Wipe; 2]);
+        }
+        let crash = self.dice.pick(&crashes);
+        let (old, is_edited) = (self.dice.pick(&before), self.dice.roll(2) == 0);
+        let plan = self.pass_some_steps().await;
+        let victim = if is_edited && self.process(&edited).is_some() {
+            edited
+        } else {
+            old
+        };
+        println!(
+            "{:?} {round}: {edit:?}, then {crash:?} ({} on {}) at: {plan}",
+            self.service, victim.name, victim.host
+        );
+        if crash == Crash::Undo {
+            self.entries = before;
+            write_file(&self.lab, self.service, &self.entries);
+        }
+        self.crash(crash, &victim).await;
+        self.settle().await;
+        println!(
+            "{:?} {round}: {} members after {:.1?}",
+            self.service,
+            self.entries.len(),
+            began.elapsed()
+        );
+    }
+
+    /// Keeps the file at three to five members. Returns the entry that it has changed.
+    fn edit(&mut self, round: u64) -> (Edit, Entry) {
+        let mut edits = vec![Edit::Swap, Edit::Move, Edit::Rename, Edit::Port, Edit::Setting];
+        edits.extend(match self.entries.len() {
+            3 => [Edit::Add; 2],
+            4 => [Edit::Add, Edit::Remove],
+            _ => [Edit::Remove; 2],
+        });
+        let mut free = HOSTS.to_vec();
+        free.retain(|host| self.entries.iter().all(|entry| entry.host != *host));
+        let (edit, host, name) = (
+            self.dice.pick(&edits),
+            self.dice.pick(&free),
+            format!("member-{round}"),
+        );
+        let old = self
+            .entries
+            .swap_remove(self.dice.roll(self.entries.len() as u64) as usize);
+        let mut new = old.clone();
+        match edit {
+            Edit::Add | Edit::Swap => (new.name, new.host) = (name, host),
+            Edit::Move => new.host = host,
+            Edit::Rename => new.name = name,
+            Edit::Port => new.port = PORTS[usize::from(old.port == PORTS[0])],
+            Edit::Setting => new.setting = round,
+            Edit::Remove => {}
+        }
+        self.entries.extend((edit == Edit::Add).then_some(old));
+        self.entries.extend((edit != Edit::Remove).then(|| new.clone()));
+        write_file(&self.lab, self.service, &self.entries);
+        (edit, new)
+    }
+
+    /// Waits until the plan has changed a random number of times, and returns it.
+    async fn pass_some_steps(&mut self) -> String {
+        let (mut changes, mut last) = (1 + self.dice.roll(5), Plan::Settled);
+        let plan = watch(&mut self.observer, |plan| {
+            changes -= u64::from(std::mem::replace(&mut last, plan.clone()) != *plan);
+            changes == 0 || is_settled(plan)
+        });
+        match plan.await {
+            Plan::Take { step, .. } => step.to_string(),
+            plan => format!("{plan:?}"),
+        }
+    }
+
+    async fn crash(&mut self, crash: Crash, victim: &Entry) {
+        let (host, member) = (victim.host, self.process(victim));
+        let kills_agent = matches!(crash, Crash::Agent | Crash::All | Crash::Wipe);
+        if kills_agent {
+            self.agents[&host].kill().await;
+        }
+        if let Some(member) = member.filter(|_| matches!(crash, Crash::Member | Crash::All | Crash::Wipe)) {
+            member.kill().await;
+        }
+        let data = self.lab.workload_dir(host, &victim.name).join("data");
+        if crash == Crash::Wipe && data.exists() {
+            fs::rename(&data, data.with_extension(self.wiped.len().to_string())).unwrap();
+            let voter = self
+                .voters
+                .iter()
+                .find(|voter| voter.address == host.at(victim.port));
+            self.wiped
+                .push(voter.map(|voter| voter.id.clone()).unwrap_or_default());
+        }
+        if matches!(crash, Crash::Operator | Crash::All | Crash::Undo) {
+            self.crash_operator().await;
+        }
+        if kills_agent {
+            self.agents.insert(host, self.lab.start_agent(host, &[]).await);
+        }
+        // The old observer's last look at the hosts may be from before the crash.
+        self.observer = quorum(&self.lab, self.service, &HOSTS);
+    }
+
+    async fn crash_operator(&mut self) {
+        self.operator.kill().await;
+        self.operator = self.lab.start_operator("op-1", CLIENT, &[]);
+    }
+
+    /// Waits until nothing is left to do, and compares the service's own list of voters with the file.
+    async fn settle(&mut self) {
+        watch(&mut self.observer, is_settled).await;
+        self.voters = service::voters(self.service, &self.observer.endpoints()).await;
+        let found: Vec<_> = self
+            .voters
+            .iter()
+            .map(|voter| (&voter.name, voter.address.clone()))
+            .collect();
+        let mut listed: Vec<_> = self
+            .entries
+            .iter()
+            .map(|entry| (&entry.name, entry.host.at(entry.port)))
+            .collect();
+        listed.sort();
+        assert_eq!(found, listed);
+        assert_eq!(
+            self.voters.iter().find(|voter| self.wiped.contains(&voter.id)),
+            None,
+            "it votes without its disk"
+        );
+    }
+
+    fn process(&self, entry: &Entry) -> Option<Process> {
+        ["node", "etcd"]
+            .iter()
+            .find_map(|role| self.lab.process(entry.host, &entry.name, role))
+    }
+}
+
+fn write_file(lab: &Lab, service: Service, entries: &[Entry]) {
+    let mut text = "hung-after = '10s'\nreplace-after = '25s'\n".to_owned();
+    for Entry {
+        name,
+        host,
+        port,
+        setting,
+    } in entries
+    {
+        text += &format!(
+            "[members.{name}]\nhost = '{host}'\naddress = '{}'\n",
+            host.at(*port)
+        );
+        text += &match service {
+            Service::Journal => format!("settings.merge-at-files = {}\n", 10 + setting),
+            Service::Etcd => format!(
+                "client = '{}'\nsettings.max-txn-ops = {}\n",
+                host.at(port - 1),
+                128 + setting
+            ),
+        };
+    }
+    lab.write(file_name(service), &text);
+}

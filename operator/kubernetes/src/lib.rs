@@ -1,34 +1,25 @@
-#![allow(unused, missing_docs)] // SKELETON
-use redoubt_env::{Env, net::BoxFuture};
-use redoubt_executor::{Executor, Failure, Weight};
-use redoubt_workload::{Action, Deployed, Site, Token};
+//! A [`Site`](redoubt_workload::Site) that is one namespace of a Kubernetes cluster.
+//!
+//! ```text
+//! perform ─▶ RedoubtWorkload ─▶ control ─▶ StatefulSet, Services, PodDisruptionBudget ─▶ Pods ─▶ observe
+//! ```
+//!
+//! The pure cores are `resource`, `objects`, `pod` and `report`. This crate never talks to a server or to the journal, and does not know
+//! why a container is the master.
 
-/// The table `[clusters.NAME.kubernetes]` of the declaration.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub struct KubernetesConfig {
-    pub kubeconfig: Option<std::path::PathBuf>,
-    pub namespace: String,
-    pub image: String,
-}
+mod actions;
+mod api;
+mod config;
+mod controller;
+mod objects;
+mod observer;
+mod pod;
+mod reconcile;
+mod report;
+mod resource;
+mod site;
+#[cfg(test)]
+mod tests;
 
-pub struct KubernetesSite {}
-impl KubernetesSite {
-    /// Does no I/O.
-    pub fn new(env: &Env, executor: &Executor, name: &str, config: &KubernetesConfig) -> Self {
-        todo!()
-    }
-}
-impl Site for KubernetesSite {
-    fn observe(&self) -> BoxFuture<'_, Result<Vec<Deployed>, Failure>> {
-        todo!()
-    }
-    fn perform<'a>(
-        &'a self,
-        token: Token,
-        weight: Weight,
-        action: &'a Action,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
-        todo!()
-    }
-}
+pub use config::{AntiAffinity, KubernetesConfig, Requirements, Resources, ServiceType};
+pub use site::KubernetesSite;

@@ -21,6 +21,10 @@ tls:
 journal:
   # An odd number. How to add nodes later: docs/members.md.
   nodes: 3
+  # The nodes that releases in other clusters run, host:port each. The total must then be odd: docs/kubernetes.md.
+  otherNodes: []
+  # Whether this release makes the new nodes one cluster. With otherNodes, leave it on in one release only.
+  bootstrap: true
   storage: 20Gi
   storageClass: ""
   # required: never two nodes on one host. preferred: only if there is no other host.
@@ -33,6 +37,8 @@ journal:
   args: []
 
 cells:
+  # false installs only the journal nodes, for cells that the operator runs.
+  enabled: true
   # One serves, the others stand by.
   count: 2
   # For the server's own dataset, for one that is made into a new base, and for one that is kept after a failure.

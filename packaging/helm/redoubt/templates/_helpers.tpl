@@ -34,6 +34,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- range $i := until (int .Values.journal.nodes) -}}
 {{- if $i }},{{ end }}{{ $name }}-journal-{{ $i }}.{{ $domain }}:7100
 {{- end -}}
+{{- range .Values.journal.otherNodes }},{{ . }}{{ end -}}
 {{- end -}}
 
 {{- define "redoubt.antiAffinity" -}}

@@ -1,4 +1,4 @@
-{{- if .Release.IsInstall }}
+{{- if and .Release.IsInstall .Values.journal.bootstrap }}
 {{- $of := dict "root" . "component" "bootstrap" }}
 # Makes the new journal nodes one cluster. On one that exists it changes nothing.
 apiVersion: batch/v1

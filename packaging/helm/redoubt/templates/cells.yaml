@@ -1,3 +1,5 @@
+{{- /* An upgrade with --reuse-values may lack the key. */}}
+{{- if ne (toString .Values.cells.enabled) "false" }}
 {{- $of := dict "root" . "component" "cells" "mode" .Values.cells.antiAffinity }}
 {{- $fullname := include "redoubt.fullname" . }}
 {{- $name := printf "%s-cells" $fullname }}
@@ -208,3 +210,4 @@ spec:
         resources:
           requests:
             storage: {{ .Values.cells.storage }}
+{{- end }}

@@ -1,7 +1,7 @@
 {{- $of := dict "root" . "component" "journal" "mode" .Values.journal.antiAffinity }}
 {{- $name := printf "%s-journal" (include "redoubt.fullname" .) }}
-{{- if mod (int .Values.journal.nodes) 2 | eq 0 }}
-{{- fail "journal.nodes must be odd: an even number stands no more losses than one node fewer" }}
+{{- if mod (add (int .Values.journal.nodes) (len (.Values.journal.otherNodes | default list))) 2 | eq 0 }}
+{{- fail "journal.nodes must be odd, together with journal.otherNodes: an even number stands no more losses than one node fewer" }}
 {{- end }}
 apiVersion: v1
 kind: Service

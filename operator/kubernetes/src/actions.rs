@@ -1,0 +1,115 @@
+//! Carries out actions, so that a delayed request never undoes a later one.
+//!
+//! An action reads the resource, checks its token, and writes with the resource version as a precondition. That fails for a creation,
+//! which has no precondition and may arrive after a later removal. So a creation only makes a *placeholder*, a resource without a spec,
+//! which runs nothing. A removal leaves its token in a ConfigMap. The two take their steps in opposite orders:
+//!
+//! ```text
+//! Apply:   read the resource, or create a placeholder ─▶ check the ConfigMap ─▶ write the spec
+//! Remove:  write the ConfigMap ─▶ read the resource ─▶ delete it
+//! ```
+//!
+//! Either the Apply sees the removal's token, or the Remove sees the resource.
+
+use crate::api::{Api, Error, ObjectKind, each, is_deleted};
+use crate::resource::{FINALIZER, Removals, Spec, check_token};
+use crate::{KubernetesSite, objects, pod, report};
+use redoubt_workload::{Action, Token, check_name};
+use serde_json::{Value, json};
+
+/// The ConfigMap with the [`Removals`]. It is installed with the operator's rights, so the operator needs none on other ConfigMaps.
+const REMOVALS: &str = "redoubt-removals";
+/// Its key, which is the version of the format.
+const REMOVALS_KEY: &str = "v1";
+
+/// An action's verb and workload.
+pub(crate) fn describe(action: &Action) -> (&'static str, &str) {
+    match action {
+        Action::Apply(workload) => ("apply", &workload.name),
+        Action::Revive { workload } => ("revive", workload),
+        Action::Restart { workload, .. } => ("restart", workload),
+        Action::Route { workload, .. } => ("route", workload),
+        Action::Remove { workload } => ("remove", workload),
+    }
+}
+
+pub(crate) async fn perform(site: &KubernetesSite, api: Api, token: Token, action: &Action) -> Result<(), Error> {
+    let (_, name) = describe(action);
+    check_name(name).map_err(Error::Refused)?;
+    if let Action::Remove { .. } = action {
+        return remove(site, &api, token, name).await;
+    }
+    let found = api.get(ObjectKind::Workload, name).await?;
+    let mut resource = found.unwrap_or_default();
+    if is_deleted(&resource) {
+        return Err(Error::Refused(format!("{name} is being removed")));
+    }
+    let spec = Spec::after(Spec::of(&resource, &site.name)?, &site.name, token, action)?;
+    // This also refuses a workload for which the controller could make no Pod.
+    let template = pod::template(&site.config, &spec)?;
+    if resource.is_null() {
+        // This early check only saves a needless placeholder.
+        removals(&api).await?.1.check(name, token)?;
+        let placeholder = objects::blank(ObjectKind::Workload, name);
+        resource = api.create(ObjectKind::Workload, &placeholder).await?;
+    }
+    removals(&api).await?.1.check(name, token)?;
+    resource["spec"] = json!(spec);
+    set_finalizer(&mut resource, true);
+    api.replace(ObjectKind::Workload, &resource).await?;
+    match action {
+        Action::Restart { container, incarnation, .. } => {
+            let pod = spec.pod_of(container);
+            let pod = pod.ok_or_else(|| Error::Refused(format!("{name} has no container {container}")))?;
+            restart(&api, name, &pod, incarnation, &template).await
+        }
+        // Revive has nothing to add: the kubelet starts ended processes, and no request makes it hurry.
+        _ => Ok(()),
+    }
+}
+
+async fn restart(api: &Api, workload: &str, pod: &str, incarnation: &str, template: &Value) -> Result<(), Error> {
+    let pod = api.get(ObjectKind::Pod, pod).await?;
+    let Some(pod) = pod.filter(|pod| report::incarnation(pod) == incarnation && !is_deleted(pod)) else {
+        return Ok(());
+    };
+    // The new Pod comes from the template that Kubernetes has seen. An older one would need a second restart.
+    let set = api.get(ObjectKind::StatefulSet, workload).await?.unwrap_or_default();
+    if pod::revision(&set["spec"]["template"]) != pod::revision(template)
+        || set["status"]["observedGeneration"] != set["metadata"]["generation"]
+    {
+        return Err(Error::Unavailable(format!("the StatefulSet {workload} is not up to date yet")));
+    }
+    api.delete(ObjectKind::Pod, &pod).await
+}
+
+async fn remove(site: &KubernetesSite, api: &Api, token: Token, name: &str) -> Result<(), Error> {
+    let (mut map, mut removals) = removals(api).await?;
+    removals.record(name, token)?;
+    map["data"][REMOVALS_KEY] = json!(removals).to_string().into();
+    api.replace(ObjectKind::ConfigMap, &map).await?;
+    let Some(resource) = api.get(ObjectKind::Workload, name).await? else {
+        return Ok(());
+    };
+    if let Some(spec) = Spec::of(&resource, &site.name)? {
+        check_token(token, spec.token)?;
+    }
+    api.delete(ObjectKind::Workload, &resource).await
+}
+
+/// The ConfigMap, and what it holds.
+async fn removals(api: &Api) -> Result<(Value, Removals), Error> {
+    let Some(map) = api.get(ObjectKind::ConfigMap, REMOVALS).await? else {
+        return Err(Error::Refused(format!("the ConfigMap {REMOVALS} is missing: apply rbac.yaml in this namespace")));
+    };
+    let removals = map["data"][REMOVALS_KEY].as_str().map(serde_json::from_str).transpose();
+    let removals = removals.map_err(|error| Error::Refused(format!("read the ConfigMap {REMOVALS}: {error}")))?;
+    Ok((map, removals.unwrap_or_default()))
+}
+
+/// Adds or removes the operator's finalizer, and keeps all others.
+pub(crate) fn set_finalizer(resource: &mut Value, is_set: bool) {
+    let finalizers = &mut resource["metadata"]["finalizers"];
+    let others = each(finalizers).filter(|name| *name != FINALIZER).cloned();
+    *finalizers = others.chain(is_set.then(|| FINALIZER.into())).collect();
+}

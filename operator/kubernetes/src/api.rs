@@ -1,0 +1,220 @@
+//! Requests to the API server, within one namespace. Objects are JSON values.
+
+use crate::KubernetesConfig;
+use kube::api::{
+    ApiResource, DeleteParams, DynamicObject, GetParams, GroupVersionKind, ListParams, Patch, PatchParams,
+    PostParams, Preconditions,
+};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::core::Request;
+use kube::{Client, Config, Resource};
+use serde_json::Value;
+use std::time::Duration;
+
+/// The operator's name in server-side apply.
+pub(crate) const MANAGER: &str = "redoubt-operator";
+/// A connection that is silent for this long is closed.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The kinds of objects that the operator uses. packaging/kubernetes/rbac.yaml has its rights on each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ObjectKind {
+    Workload,
+    StatefulSet,
+    Service,
+    Budget,
+    Pod,
+    Claim,
+    ConfigMap,
+}
+
+impl ObjectKind {
+    pub(crate) fn resource(self) -> ApiResource {
+        let (group, kind) = match self {
+            Self::Workload => ("redoubt.io", "RedoubtWorkload"),
+            Self::StatefulSet => ("apps", "StatefulSet"),
+            Self::Service => ("", "Service"),
+            Self::Budget => ("policy", "PodDisruptionBudget"),
+            Self::Pod => ("", "Pod"),
+            Self::Claim => ("", "PersistentVolumeClaim"),
+            Self::ConfigMap => ("", "ConfigMap"),
+        };
+        ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind))
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    /// An object has changed since it was read. Read it again, at once.
+    #[error("{0}")]
+    Conflict(String),
+    /// A later try may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Another try would fail too.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<kube::Error> for Error {
+    fn from(error: kube::Error) -> Self {
+        let kube::Error::Api(status) = error else {
+            let mut cause: &dyn std::error::Error = &error;
+            while let Some(deeper) = cause.source() {
+                cause = deeper;
+            }
+            return Error::Unavailable(format!("reach the API server: {cause}"));
+        };
+        let message = format!("the API server answers {}: {}", status.code, status.message.trim());
+        match status.code {
+            409 => Error::Conflict(message),
+            400 | 403 | 413 | 422 => Error::Refused(message),
+            _ => Error::Unavailable(message),
+        }
+    }
+}
+
+impl From<kube::core::request::Error> for Error {
+    fn from(error: kube::core::request::Error) -> Self {
+        Error::Refused(error.to_string())
+    }
+}
+
+/// A client with its connections. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Api(Client);
+
+impl Api {
+    /// Reads the credentials. The first request connects.
+    pub(crate) async fn open(config: &KubernetesConfig) -> Result<Api, Error> {
+        let (config, runtime) = (config.clone(), tokio::runtime::Handle::current());
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "kube reads files and runs credential programs, and needs the runtime's context"
+        )]
+        let opened = tokio::task::spawn_blocking(move || runtime.block_on(client(config))).await;
+        let opened = opened.unwrap_or_else(|error| Err(error.into()));
+        opened
+            .map(Api)
+            .map_err(|error| Error::Unavailable(format!("load the cluster's credentials: {error}")))
+    }
+
+    pub(crate) fn watchable(&self, kind: ObjectKind) -> kube::Api<DynamicObject> {
+        kube::Api::default_namespaced_with(self.0.clone(), &kind.resource())
+    }
+
+    pub(crate) async fn get(&self, kind: ObjectKind, name: &str) -> Result<Option<Value>, Error> {
+        let request = self.path(kind).get(name, &GetParams::default())?;
+        found(self.0.request(request).await)
+    }
+
+    /// The current objects that match a label selector.
+    pub(crate) async fn list(&self, kind: ObjectKind, labels: &str) -> Result<Vec<Value>, Error> {
+        let request = self.path(kind).list(&ListParams::default().labels(labels))?;
+        let mut list: Value = self.0.request(request).await?;
+        match list.get_mut("items").map(Value::take) {
+            Some(Value::Array(items)) => Ok(items),
+            _ => Err(Error::Unavailable("the API server's answer is not a list".to_owned())),
+        }
+    }
+
+    pub(crate) async fn create(&self, kind: ObjectKind, object: &Value) -> Result<Value, Error> {
+        let request = self.path(kind).create(&as_manager(), object.to_string().into())?;
+        Ok(self.0.request(request).await?)
+    }
+
+    /// Writes an object back, unless it has changed since it was read.
+    pub(crate) async fn replace(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
+        let request = self.path(kind).replace(name_of(object), &as_manager(), object.to_string().into())?;
+        replaced(object, self.0.request(request).await)
+    }
+
+    /// As [`Api::replace`], for the status.
+    pub(crate) async fn replace_status(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
+        let body = object.to_string().into();
+        let request = self.path(kind).replace_subresource("status", name_of(object), &as_manager(), body)?;
+        replaced(object, self.0.request(request).await)
+    }
+
+    /// Server-side apply. It takes back the fields that others have changed. A resource version in `object` is a precondition.
+    pub(crate) async fn apply(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
+        let params = PatchParams::apply(MANAGER).force();
+        let request = self.path(kind).patch(name_of(object), &params, &Patch::Apply(object))?;
+        self.0.request_text(request).await?;
+        Ok(())
+    }
+
+    /// Deletes an object, unless it has been changed or replaced since it was read.
+    pub(crate) async fn delete(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
+        if is_deleted(object) {
+            return Ok(());
+        }
+        let field = |name: &str| object["metadata"][name].as_str().map(str::to_owned);
+        let params = DeleteParams::background().preconditions(Preconditions {
+            uid: field("uid"),
+            resource_version: field("resourceVersion"),
+        });
+        let request = self.path(kind).delete(name_of(object), &params)?;
+        found(self.0.request(request).await).map(drop)
+    }
+
+    fn path(&self, kind: ObjectKind) -> Request {
+        Request::new(DynamicObject::url_path(&kind.resource(), Some(self.0.default_namespace())))
+    }
+}
+
+async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
+    // `Config::infer` would use whichever cluster the user's own kubeconfig selects.
+    let mut config = match (site.kubeconfig, site.context) {
+        (None, None) => Config::incluster().map_err(|error| format!("outside a Pod, set `kubeconfig`: {error}"))?,
+        (None, Some(_)) => return Err("`context` needs `kubeconfig`".into()),
+        (Some(path), context) => {
+            let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
+            let file = Kubeconfig::read_from(&path).map_err(|error| match error {
+                // The parser's message quotes the file, which holds secrets.
+                kube::config::KubeconfigError::Parse(_) => format!("{} is not a valid kubeconfig", path.display()),
+                other => other.to_string(),
+            })?;
+            Config::from_custom_kubeconfig(file, &options).await?
+        }
+    };
+    config.default_namespace = site.namespace;
+    config.read_timeout = Some(SILENCE_MAX);
+    // The executor decides about retries.
+    config.default_retry = false;
+    Ok(Client::try_from(config)?)
+}
+
+fn as_manager() -> PostParams {
+    PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }
+}
+
+fn found(answer: kube::Result<Value>) -> Result<Option<Value>, Error> {
+    match answer {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        other => Ok(Some(other?)),
+    }
+}
+
+fn replaced(object: &Value, answer: kube::Result<Value>) -> Result<(), Error> {
+    found(answer)?.map(drop).ok_or_else(|| Error::Conflict(format!("{} was deleted", name_of(object))))
+}
+
+/// A string, which Kubernetes omits if it is empty.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// A list, which Kubernetes omits if it is empty.
+pub(crate) fn each(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+pub(crate) fn name_of(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+/// Whether the object's deletion has begun.
+pub(crate) fn is_deleted(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_string()
+}

@@ -1,0 +1,94 @@
+//! How to reach a cluster, and what its Pods look like. docs/kubernetes.md lists the keys.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The table `[clusters.NAME.kubernetes]` of the declaration.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct KubernetesConfig {
+    /// Without this file, the operator uses the service account of its own Pod and nothing else.
+    pub kubeconfig: Option<PathBuf>,
+    /// A context of `kubeconfig`, instead of its current one.
+    pub context: Option<String>,
+    /// The namespace of all objects.
+    pub namespace: String,
+    /// The image with Redoubt's programs.
+    pub image: String,
+    /// The servers' image, if it is not `image`.
+    pub server_image: Option<String>,
+    /// The server program, if it is not `redis-server`.
+    pub server_command: Option<String>,
+    /// Secrets with the credentials of registries.
+    #[serde(default)]
+    pub image_pull_secrets: Vec<String>,
+    /// The size of each Pod's volume, if it is not 20Gi.
+    pub storage: Option<String>,
+    /// The volumes' class, if it is not the cluster's default.
+    pub storage_class: Option<String>,
+    /// CPU and memory.
+    #[serde(default)]
+    pub resources: Resources,
+    /// Labels that a Pod's node must have.
+    #[serde(default)]
+    pub node_selector: BTreeMap<String, String>,
+    /// Whether Pods of one instance may share a node.
+    #[serde(default)]
+    pub anti_affinity: AntiAffinity,
+    /// The type of the Service for clients.
+    #[serde(default)]
+    pub service_type: ServiceType,
+    /// The Secret with the cells' ca.pem, cert.pem and key.pem.
+    pub tls_secret: Option<String>,
+    /// The cluster's DNS domain. With it, cells advertise their DNS names. A certificate can list those, unlike Pod IPs, so cells with a
+    /// `tls_secret` then use TLS between each other too.
+    pub peer_domain: Option<String>,
+    /// A Secret with variables for the replays, such as the credentials of an archive.
+    pub replay_env_secret: Option<String>,
+}
+
+/// What each program of a Pod needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Resources {
+    /// The server.
+    pub server: Requirements,
+    /// A cell's proxy.
+    pub proxy: Requirements,
+    /// A cell's replay.
+    pub replay: Requirements,
+}
+
+/// Kubernetes quantities, by the resource's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Requirements {
+    /// What the scheduler reserves.
+    pub requests: BTreeMap<String, String>,
+    /// What the program may use at most.
+    pub limits: BTreeMap<String, String>,
+}
+
+/// Whether Pods of one instance may share a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AntiAffinity {
+    /// Never.
+    #[default]
+    Required,
+    /// Only if no other node fits.
+    Preferred,
+}
+
+/// Where clients reach a Service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServiceType {
+    /// Inside the cluster.
+    #[default]
+    ClusterIP,
+    /// Also on a port of every node.
+    NodePort,
+    /// Also through a load balancer.
+    LoadBalancer,
+}

@@ -1,0 +1,183 @@
+//! Decides when to reconcile: after an action, after a change that a watch reports, after a failure, and every few minutes.
+//!
+//! A watch only says where to look. Its objects are never used, so a late or broken watch can delay a repair but can't cause a wrong one.
+//! Watches never finish, so they are the only requests that do not go through the executor.
+
+use crate::KubernetesSite;
+use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of};
+use crate::objects::WORKLOAD_LABEL;
+use crate::reconcile::reconcile;
+use futures_util::StreamExt;
+use futures_util::future::{join_all, join3};
+use kube::ResourceExt;
+use kube::runtime::watcher::{self, Event};
+use redoubt_executor::{Command, Weight};
+use std::collections::{BTreeMap, BTreeSet};
+use futures_util::stream::FuturesUnordered;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tracing::{info, warn};
+
+const WATCHED: [ObjectKind; 6] = [
+    ObjectKind::Workload,
+    ObjectKind::StatefulSet,
+    ObjectKind::Service,
+    ObjectKind::Budget,
+    ObjectKind::Pod,
+    ObjectKind::Claim,
+];
+/// The pause between two reconciliations of a workload, in which a burst of changes becomes one.
+const CHANGE_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a failure. For a workload it doubles, up to the maximum.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
+const SWEEP_PAUSE: Duration = Duration::from_secs(300);
+/// The time for a reconciliation's dozen requests, beyond the executor's timeout.
+const RECONCILE_TIME: Duration = Duration::from_secs(5);
+/// After this many failures in a row, a watch begins anew with fresh credentials.
+const WATCH_FAILURES_MAX: u32 = 120;
+
+/// The workloads that need work, each with whether it has changed since its reconciliation last began.
+#[derive(Default)]
+pub(crate) struct Backlog(watch::Sender<BTreeMap<String, bool>>);
+
+impl Backlog {
+    pub(crate) fn add(&self, workload: &str) {
+        self.set(workload, true);
+    }
+
+    fn set(&self, workload: &str, has_changed: bool) {
+        self.0.send_if_modified(|all| all.insert(workload.to_owned(), has_changed) != Some(has_changed));
+    }
+
+    async fn wait_for_change(&self, workload: &str) {
+        // `self` is the sender, so the channel stays open.
+        let _ = self.0.subscribe().wait_for(|all| all.get(workload) == Some(&true)).await;
+    }
+
+    fn finish(&self, workload: &str) {
+        self.0.send_modify(|all| all.retain(|name, has_changed| name != workload || *has_changed));
+    }
+}
+
+/// Never returns.
+pub(crate) async fn run(site: &KubernetesSite) {
+    // Another operator may have acted until now.
+    site.observer.invalidate();
+    let relisted = Notify::new();
+    let watches = join_all(WATCHED.map(|kind| keep_watching(site, kind, &relisted)));
+    join3(watches, keep_sweeping(site, &relisted), work(site)).await;
+}
+
+/// Works on each workload of the backlog independently. The executor limits how many reach the API server at once.
+async fn work(site: &KubernetesSite) {
+    let mut backlog = site.backlog.0.subscribe();
+    let mut busy = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
+    loop {
+        for name in backlog.borrow_and_update().keys() {
+            if busy.insert(name.clone()) {
+                running.push(settle(site, name.clone()));
+            }
+        }
+        tokio::select! {
+            biased;
+            Some(name) = running.next() => {
+                busy.remove(&name);
+                site.backlog.finish(&name);
+            }
+            _ = backlog.changed() => {}
+        }
+    }
+}
+
+/// Reconciles a workload until that succeeds. Returns its name.
+async fn settle(site: &KubernetesSite, name: String) -> String {
+    let mut pause = RETRY_PAUSE;
+    loop {
+        site.backlog.set(&name, false);
+        let command = Command::new(Weight::Normal, &site.name, format!("reconcile {name}"));
+        let outcome = site.run(command.lasting(RECONCILE_TIME).once(), |api| reconcile(site, api, &name)).await;
+        site.env.sleep(CHANGE_PAUSE).await;
+        match outcome {
+            Ok(()) => return name,
+            Err(failure) if pause == RETRY_PAUSE => warn!("cluster {}: {failure}", site.name),
+            Err(_) => {}
+        }
+        let _ = site.env.timeout(pause, site.backlog.wait_for_change(&name)).await;
+        pause = RETRY_PAUSE_MAX.min(pause * 2);
+    }
+}
+
+async fn keep_sweeping(site: &KubernetesSite, relisted: &Notify) {
+    loop {
+        let command = Command::new(Weight::Low, &site.name, "sweep the workloads").once();
+        let swept = site.run(command, |api| sweep(site, api)).await;
+        site.env.sleep(RETRY_PAUSE).await;
+        if swept.is_ok() {
+            let _ = site.env.timeout(SWEEP_PAUSE, relisted.notified()).await;
+        }
+    }
+}
+
+/// Puts all workloads in the backlog, and deletes placeholders. An Apply that still needs its placeholder makes a new one.
+async fn sweep(site: &KubernetesSite, api: Api) -> Result<(), Error> {
+    for resource in api.list(ObjectKind::Workload, "").await? {
+        if resource["spec"].is_null() {
+            api.delete(ObjectKind::Workload, &resource).await?;
+        } else {
+            site.backlog.add(name_of(&resource));
+        }
+    }
+    Ok(())
+}
+
+async fn keep_watching(site: &KubernetesSite, kind: ObjectKind, relisted: &Notify) {
+    loop {
+        // Every observation reports credentials that can't be loaded.
+        if let Ok(api) = Api::open(&site.config).await {
+            follow_watch(site, &api, kind, relisted).await;
+        }
+        site.env.sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relisted: &Notify) {
+    let is_resource = kind == ObjectKind::Workload;
+    let config = watcher::Config::default()
+        .labels(if is_resource { "" } else { WORKLOAD_LABEL })
+        .timeout(SILENCE_MAX.as_secs() as u32 / 2);
+    let subject = format!("cluster {}: the watch of {}", site.name, kind.resource().plural);
+    let mut events = pin!(watcher::watcher(api.watchable(kind), config));
+    let mut failures = 0;
+    while failures < WATCH_FAILURES_MAX && let Some(event) = events.next().await {
+        match event {
+            Ok(Event::Init | Event::InitApply(_)) => {}
+            // A list does not show what was deleted before it, so any workload may need a repair.
+            Ok(Event::InitDone) => {
+                failures = 0;
+                relisted.notify_one();
+            }
+            Ok(Event::Apply(object) | Event::Delete(object)) => {
+                failures = 0;
+                if is_resource {
+                    site.backlog.add(&object.name_any());
+                } else if let Some(workload) = object.labels().get(WORKLOAD_LABEL) {
+                    site.backlog.add(workload);
+                }
+            }
+            Err(error) => {
+                match error {
+                    watcher::Error::WatchError(status) if status.code == 410 => {
+                        info!("{subject} has expired (410), and begins with a new list");
+                    }
+                    _ if failures == 0 => warn!("{subject} broke: {error}"),
+                    _ => {}
+                }
+                failures += 1;
+                site.env.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The objects that follow from a custom resource.
+
+use crate::api::{Error, MANAGER, ObjectKind, each, name_of};
+use crate::resource::Spec;
+use crate::{KubernetesConfig, pod};
+use serde_json::{Value, json};
+
+/// The label that names the workload, on all of its objects, Pods and volume claims.
+pub(crate) const WORKLOAD_LABEL: &str = "redoubt.io/workload";
+/// The name of each Pod's persistent volume.
+pub(crate) const DATA_VOLUME: &str = "data";
+
+/// One of a workload's objects.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part {
+    ClientService,
+    HeadlessService,
+    Budget,
+    StatefulSet,
+}
+
+impl Part {
+    /// The clients' Service comes first, so that trouble with another object never delays a failover.
+    pub(crate) const ALL: [Part; 4] = [Self::ClientService, Self::HeadlessService, Self::Budget, Self::StatefulSet];
+
+    pub(crate) fn kind(self) -> ObjectKind {
+        match self {
+            Self::ClientService | Self::HeadlessService => ObjectKind::Service,
+            Self::Budget => ObjectKind::Budget,
+            Self::StatefulSet => ObjectKind::StatefulSet,
+        }
+    }
+
+    pub(crate) fn name(self, workload: &str) -> String {
+        match self {
+            Self::HeadlessService => format!("{workload}-pods"),
+            _ => workload.to_owned(),
+        }
+    }
+
+    /// What to apply over the `live` object.
+    pub(crate) fn wanted(self, config: &KubernetesConfig, resource: &Value, spec: &Spec, live: Option<&Value>) -> Result<Value, Error> {
+        let workload = &spec.workload.name;
+        let name = self.name(workload);
+        let mut object = blank(self.kind(), &name);
+        if let Some(live) = live {
+            if !belongs_to(live, resource) {
+                let kind = self.kind().resource().kind;
+                return Err(Error::Refused(format!("the {kind} {name} exists and is not this instance's")));
+            }
+            object["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+        }
+        object["metadata"]["labels"] = labels(workload);
+        // Kubernetes collects an object that a delayed request creates after its owner is gone.
+        object["metadata"]["ownerReferences"] = json!([{
+            "apiVersion": resource["apiVersion"],
+            "kind": resource["kind"],
+            "name": workload,
+            "uid": resource["metadata"]["uid"],
+            "controller": true,
+        }]);
+        let mut selector = json!({ WORKLOAD_LABEL: workload });
+        let ports = json!([{ "name": "redis", "port": spec.server()?.port, "targetPort": "redis" }]);
+        object["spec"] = match self {
+            Self::ClientService => {
+                if spec.is_plain() {
+                    // While the master is unknown or elsewhere, the empty name selects no Pod.
+                    let master = spec.pod_of(&spec.route).unwrap_or_default();
+                    selector["statefulset.kubernetes.io/pod-name"] = master.into();
+                }
+                json!({ "type": config.service_type, "selector": selector, "ports": ports })
+            }
+            Self::HeadlessService => json!({
+                "clusterIP": "None",
+                "publishNotReadyAddresses": true,
+                "selector": selector,
+                "ports": ports,
+            }),
+            Self::Budget => json!({ "maxUnavailable": 1, "selector": { "matchLabels": selector } }),
+            Self::StatefulSet => json!({
+                "serviceName": Self::HeadlessService.name(workload),
+                "replicas": spec.workload.containers,
+                "podManagementPolicy": "Parallel",
+                // The operator orders the restarts, since it knows which Pod is the master.
+                "updateStrategy": { "type": "OnDelete" },
+                "selector": { "matchLabels": selector },
+                "template": pod::template(config, spec)?,
+                // Kubernetes refuses any change to these.
+                "volumeClaimTemplates": match live {
+                    Some(live) => live["spec"]["volumeClaimTemplates"].clone(),
+                    None => json!([claim(config)]),
+                },
+            }),
+        };
+        Ok(object)
+    }
+}
+
+fn claim(config: &KubernetesConfig) -> Value {
+    let mut spec = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "resources": { "requests": { "storage": config.storage.as_deref().unwrap_or("20Gi") } },
+    });
+    if let Some(class) = &config.storage_class {
+        spec["storageClassName"] = json!(class);
+    }
+    json!({ "metadata": { "name": DATA_VOLUME }, "spec": spec })
+}
+
+/// Whether a volume claim is that of a container beyond the workload's count.
+pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
+    let ordinal = name_of(claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
+    ordinal.and_then(|n| n.parse::<u32>().ok()).is_some_and(|n| n >= spec.workload.containers)
+}
+
+/// Whether the operator made an object for this resource. One of the two marks is enough, so that the other can be repaired.
+pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
+    object["metadata"]["labels"][WORKLOAD_LABEL] == name_of(resource)
+        || each(&object["metadata"]["ownerReferences"]).any(|owner| owner["uid"] == resource["metadata"]["uid"])
+}
+
+/// An object with nothing but its kind and name.
+pub(crate) fn blank(kind: ObjectKind, name: &str) -> Value {
+    let resource = kind.resource();
+    json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": { "name": name } })
+}
+
+pub(crate) fn labels(workload: &str) -> Value {
+    json!({
+        WORKLOAD_LABEL: workload,
+        "app.kubernetes.io/name": "redoubt",
+        "app.kubernetes.io/instance": workload,
+        "app.kubernetes.io/managed-by": MANAGER,
+    })
+}

@@ -1,0 +1,73 @@
+//! Lists the workloads with few requests.
+//!
+//! The resources are small, and are read once a second. That also shows whether the API server is there. The Pods are large, and are read
+//! when a resource has changed, which the controller's status ensures for every change of a Pod that matters. They are also read every
+//! few seconds, in case no controller runs.
+
+use crate::api::{Api, Error, ObjectKind};
+use crate::objects::WORKLOAD_LABEL;
+use crate::resource::Spec;
+use crate::{KubernetesSite, report};
+use redoubt_executor::{Command, Failure, Weight};
+use redoubt_types::BootTime;
+use redoubt_workload::Deployed;
+use serde_json::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+const RESOURCES_AGE_MAX: Duration = Duration::from_secs(1);
+const PODS_AGE_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct Observer {
+    last: Mutex<Option<Observation>>,
+    /// Whether something has changed since the last observation began.
+    is_invalid: AtomicBool,
+}
+
+#[derive(Clone)]
+struct Observation {
+    resources_asked: BootTime,
+    pods_asked: BootTime,
+    versions: Vec<Value>,
+    workloads: Vec<Deployed>,
+}
+
+impl Observer {
+    /// Makes the next observation read everything, even if another one is under way now.
+    pub(crate) fn invalidate(&self) {
+        self.is_invalid.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) async fn observe(&self, site: &KubernetesSite) -> Result<Vec<Deployed>, Failure> {
+        let mut slot = self.last.lock().await;
+        let is_invalid = self.is_invalid.swap(false, Ordering::SeqCst);
+        // The slot stays empty if this call fails or is dropped.
+        let observation = match slot.take().filter(|_| !is_invalid) {
+            Some(last) if site.env.now().since(last.resources_asked) < RESOURCES_AGE_MAX => last,
+            last => {
+                let command = Command::new(Weight::Low, &site.name, "list the workloads").once();
+                site.run(command, |api| read(site, api, last.as_ref())).await?
+            }
+        };
+        Ok(slot.insert(observation).workloads.clone())
+    }
+}
+
+async fn read(site: &KubernetesSite, api: Api, last: Option<&Observation>) -> Result<Observation, Error> {
+    let now = site.env.now();
+    let resources = api.list(ObjectKind::Workload, "").await?;
+    let versions: Vec<_> = resources.iter().map(|resource| resource["metadata"]["resourceVersion"].clone()).collect();
+    if let Some(last) = last.filter(|last| last.versions == versions && now.since(last.pods_asked) < PODS_AGE_MAX) {
+        return Ok(Observation { resources_asked: now, ..last.clone() });
+    }
+    let pods = api.list(ObjectKind::Pod, WORKLOAD_LABEL).await?;
+    let mut workloads = Vec::new();
+    for resource in &resources {
+        if let Some(spec) = Spec::of(resource, &site.name)? {
+            workloads.push(report::deployed(&site.config, resource, &spec, &pods));
+        }
+    }
+    Ok(Observation { resources_asked: now, pods_asked: now, versions, workloads })
+}

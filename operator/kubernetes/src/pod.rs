@@ -1,0 +1,299 @@
+//! The Pod of a cell or of a plain server. It meets Kubernetes' `restricted` security standard.
+//!
+//! Any change to the template makes all running Pods outdated, and the operator then restarts them one by one.
+
+use crate::api::{Error, text};
+use crate::objects::{DATA_VOLUME, Part, WORKLOAD_LABEL, labels};
+use crate::resource::Spec;
+use crate::{AntiAffinity, KubernetesConfig, Requirements};
+use redoubt_workload::{Cell, Kind, Server, Settings};
+use serde_json::{Value, json};
+
+/// The annotation with the template's checksum.
+const REVISION: &str = "redoubt.io/revision";
+/// The user of Redoubt's image.
+const USER: u32 = 10001;
+const DATA_DIR: &str = "/var/lib/redoubt";
+const TLS_DIR: &str = "/etc/redoubt/tls";
+const SECRET_DIR: &str = "/etc/redoubt/secret";
+
+/// Starts the server `$0` with the password in the file `$1`, if that exists. The other arguments are lines of its configuration. The
+/// password reaches no command line and no disk.
+const START_SERVER: &str = r#"file=$1; shift
+printf '%s\n' "$@" > /run/redoubt/server.conf
+if [ -e "$file" ]; then
+  password=$(tr -d '\r\n' < "$file" | sed 's/[\\"]/\\&/g')
+  [ -n "$password" ] || { echo 'the password is empty' >&2; exit 1; }
+  printf 'requirepass "%s"\nmasterauth "%s"\n' "$password" "$password" >> /run/redoubt/server.conf
+fi
+exec "$0" /run/redoubt/server.conf"#;
+
+/// Identifies a template, and the Pods that were made from it.
+pub(crate) fn revision(pod_or_template: &Value) -> &str {
+    text(&pod_or_template["metadata"]["annotations"][REVISION])
+}
+
+pub(crate) fn template(config: &KubernetesConfig, spec: &Spec) -> Result<Value, Error> {
+    let pod = Pod { config, spec, server: spec.server()? };
+    let mut body = json!({
+        "automountServiceAccountToken": false,
+        // The variables of a Service named `redoubt-...` could pass for settings.
+        "enableServiceLinks": false,
+        "terminationGracePeriodSeconds": 60,
+        "securityContext": {
+            "runAsNonRoot": true,
+            "runAsUser": USER,
+            "runAsGroup": USER,
+            "fsGroup": USER,
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": { "type": "RuntimeDefault" },
+        },
+        "imagePullSecrets": Value::from_iter(config.image_pull_secrets.iter().map(|name| json!({ "name": name }))),
+        "nodeSelector": config.node_selector,
+        "affinity": { "podAntiAffinity": pod.anti_affinity() },
+        "volumes": pod.volumes(),
+    });
+    if let Kind::Cell(cell) = &spec.workload.kind {
+        let ports = Ports::beginning_at(cell.server.port);
+        // Sidecars end after the proxy, the last one first. So the server is there until the proxy has sent all replies.
+        let mut sidecars = [pod.replay(cell, &ports)?, pod.cell_server(&ports)];
+        for sidecar in &mut sidecars {
+            sidecar["restartPolicy"] = json!("Always");
+        }
+        body["initContainers"] = json!(sidecars);
+        body["containers"] = json!([pod.proxy(cell, &ports)?]);
+    } else {
+        body["containers"] = json!([pod.plain_server()]);
+    }
+    drop_empty_fields(&mut body);
+    let revision = format!("{:08x}", crc32fast::hash(body.to_string().as_bytes()));
+    Ok(json!({
+        "metadata": { "labels": labels(&spec.workload.name), "annotations": { REVISION: revision } },
+        "spec": body,
+    }))
+}
+
+/// A cell's ports. They are the same as on a host, because all cells of an instance need the same peer port.
+struct Ports {
+    proxy: u32,
+    server: u32,
+    replay: u32,
+    metrics: u32,
+    peer: u32,
+}
+
+impl Ports {
+    fn beginning_at(first: u16) -> Ports {
+        let [proxy, server, replay, metrics, peer] = [0, 1, 2, 3, 4].map(|n| u32::from(first) + n);
+        Ports { proxy, server, replay, metrics, peer }
+    }
+}
+
+struct Pod<'a> {
+    config: &'a KubernetesConfig,
+    spec: &'a Spec,
+    server: &'a Server,
+}
+
+impl Pod<'_> {
+    fn proxy(&self, cell: &Cell, ports: &Ports) -> Result<Value, Error> {
+        let service = Part::HeadlessService.name(&self.spec.workload.name);
+        let host = match &self.config.peer_domain {
+            Some(domain) => format!("$(POD).{service}.{}.svc.{domain}", self.config.namespace),
+            None => "$(POD_IP)".to_owned(),
+        };
+        let mut flags = vec![
+            ("listen", format!("0.0.0.0:{}", ports.proxy)),
+            ("advertise", format!("{host}:{}", ports.proxy)),
+            ("upstream", format!("127.0.0.1:{}", ports.server)),
+            ("replay", format!("127.0.0.1:{}", ports.replay)),
+            ("metrics", format!("0.0.0.0:{}", ports.metrics)),
+            ("aside-dir", DATA_DIR.to_owned()),
+        ];
+        if self.tls_secret().is_some() && self.config.peer_domain.is_some() {
+            flags.push(("peer-listen", format!("0.0.0.0:{}", ports.peer)));
+        }
+        if self.server.secret.is_some() {
+            flags.push(("upstream-password-file", password_file()));
+        }
+        let mut proxy = self.program("proxy", &self.config.resources.proxy, flags, &cell.proxy)?;
+        proxy["ports"] = json!([
+            { "name": "redis", "containerPort": ports.proxy },
+            { "name": "metrics", "containerPort": ports.metrics },
+        ]);
+        // There is no liveness probe: the operator restarts what hangs.
+        proxy["readinessProbe"] = json!({
+            "httpGet": { "path": "/ready", "port": "metrics" },
+            "periodSeconds": 2,
+            "timeoutSeconds": 2,
+        });
+        Ok(proxy)
+    }
+
+    fn replay(&self, cell: &Cell, ports: &Ports) -> Result<Value, Error> {
+        let mut flags = vec![
+            ("listen", format!("127.0.0.1:{}", ports.replay)),
+            ("compact-dir", DATA_DIR.to_owned()),
+            ("redis-server", literal(self.server_command())),
+        ];
+        if self.server.secret.is_some() {
+            flags.push(("replica-password-file", password_file()));
+        }
+        let mut replay = self.program("replay", &self.config.resources.replay, flags, &cell.replay)?;
+        if let Some(secret) = &self.config.replay_env_secret {
+            replay["envFrom"] = json!([{ "secretRef": { "name": secret } }]);
+        }
+        Ok(replay)
+    }
+
+    /// The container of `redoubt-NAME`, with the operator's flags and the user's settings.
+    fn program(&self, name: &str, needs: &Requirements, mut flags: Vec<(&str, String)>, settings: &Settings) -> Result<Value, Error> {
+        flags.extend([
+            ("name", format!("{}-$(ORDINAL)", self.spec.site)),
+            ("journal", self.spec.workload.name.clone()),
+            ("endpoints", literal(&self.server.endpoints.join(","))),
+        ]);
+        let mut mounts = Vec::new();
+        if self.tls_secret().is_some() {
+            mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
+            flags.extend([
+                ("cluster-ca", format!("{TLS_DIR}/ca.pem")),
+                ("cluster-cert", format!("{TLS_DIR}/cert.pem")),
+                ("cluster-key", format!("{TLS_DIR}/key.pem")),
+            ]);
+        }
+        if let Some((key, _)) = flags.iter().find(|(key, _)| settings.contains_key(*key)) {
+            return Err(Error::Refused(format!("the operator sets the {name}'s `{key}` itself")));
+        }
+        let mut command = vec![format!("redoubt-{name}")];
+        command.extend(flags.iter().map(|(key, value)| format!("--{key}={value}")));
+        command.extend(settings.iter().map(|(key, value)| match value.as_str() {
+            "" => literal(&format!("--{key}")),
+            _ => literal(&format!("--{key}={value}")),
+        }));
+        let mut container = self.container(name, &command, needs, mounts);
+        let variable = |name, path| json!({
+            "name": name,
+            "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } },
+        });
+        container["env"] = json!([
+            variable("POD", "metadata.name"),
+            variable("POD_IP", "status.podIP"),
+            variable("ORDINAL", "metadata.labels['apps.kubernetes.io/pod-index']"),
+        ]);
+        Ok(container)
+    }
+
+    fn cell_server(&self, ports: &Ports) -> Value {
+        self.stock_server(&[
+            &format!("port {}", ports.server),
+            "bind 127.0.0.1",
+            &format!("replicaof 127.0.0.1 {}", ports.replay),
+            "appendonly no",
+        ])
+    }
+
+    fn plain_server(&self) -> Value {
+        let mut server = self.stock_server(&[
+            &format!("port {}", self.server.port),
+            "bind 0.0.0.0",
+            "protected-mode no",
+            // Nothing listens there. The server waits until the operator gives it a role.
+            "replicaof 127.0.0.1 1",
+            "appendonly yes",
+        ]);
+        server["ports"] = json!([{ "name": "redis", "containerPort": self.server.port }]);
+        server["readinessProbe"] = json!({ "tcpSocket": { "port": "redis" }, "periodSeconds": 2 });
+        server
+    }
+
+    /// The server's container. The operator's `lines` come after the user's, and so override them.
+    fn stock_server(&self, lines: &[&str]) -> Value {
+        let command: Vec<_> = ["sh", "-ec", START_SERVER, self.server_command(), &password_file()]
+            .into_iter()
+            .chain(self.server.config.iter().map(String::as_str))
+            .chain(lines.iter().copied())
+            .chain([format!("dir {DATA_DIR}").as_str(), "daemonize no"])
+            .map(literal)
+            .collect();
+        let mounts = vec![json!({ "name": "run", "mountPath": "/run/redoubt" })];
+        let mut server = self.container("server", &command, &self.config.resources.server, mounts);
+        if let Some(image) = &self.config.server_image {
+            server["image"] = json!(image);
+        }
+        server
+    }
+
+    fn container(&self, name: &str, command: &[String], needs: &Requirements, mut mounts: Vec<Value>) -> Value {
+        mounts.push(json!({ "name": DATA_VOLUME, "mountPath": DATA_DIR, "subPath": name }));
+        if self.server.secret.is_some() {
+            mounts.push(json!({ "name": "secret", "mountPath": SECRET_DIR, "readOnly": true }));
+        }
+        json!({
+            "name": name,
+            "image": self.config.image,
+            "command": command,
+            "resources": needs,
+            "volumeMounts": mounts,
+            "securityContext": {
+                "allowPrivilegeEscalation": false,
+                "readOnlyRootFilesystem": true,
+                "capabilities": { "drop": ["ALL"] },
+            },
+        })
+    }
+
+    fn volumes(&self) -> Vec<Value> {
+        // A Pod does not start while its Secret lacks a listed key. Without the list, a misspelt key would mean no password.
+        let secret = |name: &str, secret: &str, keys: &[&str]| {
+            let items: Value = keys.iter().map(|key| json!({ "key": key, "path": key })).collect();
+            json!({ "name": name, "secret": { "secretName": secret, "items": items, "defaultMode": 0o440 } })
+        };
+        let mut volumes = vec![json!({ "name": "run", "emptyDir": { "medium": "Memory" } })];
+        volumes.extend(self.server.secret.as_deref().map(|name| secret("secret", name, &["password"])));
+        volumes.extend(self.tls_secret().map(|name| secret("tls", name, &["ca.pem", "cert.pem", "key.pem"])));
+        volumes
+    }
+
+    fn anti_affinity(&self) -> Value {
+        let term = json!({
+            "topologyKey": "kubernetes.io/hostname",
+            "labelSelector": { "matchLabels": { WORKLOAD_LABEL: self.spec.workload.name } },
+        });
+        match self.config.anti_affinity {
+            AntiAffinity::Required => json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] }),
+            AntiAffinity::Preferred => json!({
+                "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 100, "podAffinityTerm": term }],
+            }),
+        }
+    }
+
+    fn tls_secret(&self) -> Option<&str> {
+        self.config.tls_secret.as_deref().filter(|_| !self.spec.is_plain())
+    }
+
+    fn server_command(&self) -> &str {
+        self.config.server_command.as_deref().unwrap_or("redis-server")
+    }
+}
+
+fn password_file() -> String {
+    format!("{SECRET_DIR}/password")
+}
+
+/// Keeps the kubelet from expanding `$(NAME)` in an argument.
+fn literal(argument: &str) -> String {
+    argument.replace('$', "$$")
+}
+
+/// The API server does not store empty lists and maps, so it could take each apply that has one for a change.
+fn drop_empty_fields(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(drop_empty_fields),
+        Value::Object(fields) => fields.retain(|_, field| {
+            drop_empty_fields(field);
+            *field != json!([]) && *field != json!({})
+        }),
+        _ => {}
+    }
+}

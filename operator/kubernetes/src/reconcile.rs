@@ -1,0 +1,89 @@
+//! Brings one workload's objects in line with its resource.
+//!
+//! The objects are read before the resource, and each write has the object's version as a precondition. In the other order, a deposed
+//! operator could read a count of 2, pause while its successor raises it to 3, and then find and delete the third volume.
+
+use crate::actions::set_finalizer;
+use crate::api::{Api, Error, ObjectKind, is_deleted};
+use crate::objects::{Part, WORKLOAD_LABEL, belongs_to, is_surplus};
+use crate::resource::Spec;
+use crate::{KubernetesSite, report};
+use serde_json::Value;
+
+pub(crate) async fn reconcile(site: &KubernetesSite, api: Api, name: &str) -> Result<(), Error> {
+    let live = Live::read(&api, name).await?;
+    let mut resource = api.get(ObjectKind::Workload, name).await?.unwrap_or_default();
+    let Some(spec) = Spec::of(&resource, &site.name)? else {
+        return Ok(());
+    };
+    let outcome = if is_deleted(&resource) {
+        let remains = live.remains(&resource);
+        if remains.is_empty() {
+            set_finalizer(&mut resource, false);
+            api.replace(ObjectKind::Workload, &resource).await?;
+            site.observer.invalidate();
+            return Ok(());
+        }
+        delete_all(&api, remains).await
+    } else {
+        apply_all(site, &api, &resource, &spec, &live).await
+    };
+    if let Ok(()) | Err(Error::Refused(_)) = outcome {
+        let status = report::status(&site.config, &resource, &spec, &live.pods, outcome.as_ref().err());
+        if resource["status"] != status {
+            resource["status"] = status;
+            api.replace_status(ObjectKind::Workload, &resource).await?;
+            site.observer.invalidate();
+        }
+    }
+    outcome
+}
+
+/// What exists under a workload's names and label.
+struct Live {
+    parts: Vec<(Part, Option<Value>)>,
+    pods: Vec<Value>,
+    claims: Vec<Value>,
+}
+
+impl Live {
+    async fn read(api: &Api, workload: &str) -> Result<Live, Error> {
+        let mut parts = Vec::new();
+        for part in Part::ALL {
+            parts.push((part, api.get(part.kind(), &part.name(workload)).await?));
+        }
+        let label = format!("{WORKLOAD_LABEL}={workload}");
+        let pods = api.list(ObjectKind::Pod, &label).await?;
+        let claims = api.list(ObjectKind::Claim, &label).await?;
+        Ok(Live { parts, pods, claims })
+    }
+
+    /// What a removal must delete next. Pods and claims wait until the StatefulSet is gone, which would create them again.
+    fn remains(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
+        let parts = self.parts.iter().filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
+        let mut remains: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
+        if remains.is_empty() {
+            remains.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));
+            remains.extend(self.claims.iter().map(|claim| (ObjectKind::Claim, claim)));
+        }
+        remains
+    }
+}
+
+async fn apply_all(site: &KubernetesSite, api: &Api, resource: &Value, spec: &Spec, live: &Live) -> Result<(), Error> {
+    for (part, live) in &live.parts {
+        let wanted = part.wanted(&site.config, resource, spec, live.as_ref())?;
+        api.apply(part.kind(), &wanted).await?;
+    }
+    // The StatefulSet's retention policy could delete these, but would also do so after a mistaken `kubectl scale`.
+    let surplus = live.claims.iter().filter(|claim| is_surplus(claim, spec));
+    let surplus = surplus.map(|claim| (ObjectKind::Claim, claim)).collect();
+    delete_all(api, surplus).await
+}
+
+async fn delete_all(api: &Api, objects: Vec<(ObjectKind, &Value)>) -> Result<(), Error> {
+    for (kind, object) in objects {
+        api.delete(kind, object).await?;
+    }
+    Ok(())
+}

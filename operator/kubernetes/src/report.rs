@@ -1,0 +1,126 @@
+//! What a resource and its Pods say about a workload: to the operator, and in the resource's status.
+
+use crate::api::{Error, each, is_deleted, name_of, text};
+use crate::resource::Spec;
+use crate::{KubernetesConfig, pod};
+use redoubt_workload::{Container, Deployed, Status};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+
+/// `pods` may include those of other workloads.
+pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec, pods: &[Value]) -> Deployed {
+    let template = pod::template(config, spec).ok();
+    let container = |(name, pod_name): (String, String)| {
+        let pod = pods.iter().find(|pod| name_of(pod) == pod_name);
+        let problem = resource["status"]["problem"].as_str();
+        Container {
+            name,
+            incarnation: pod.map(incarnation).unwrap_or_default(),
+            address: pod.and_then(address),
+            status: pod.map_or_else(|| Status::Pending(problem.unwrap_or("its Pod does not exist yet").to_owned()), state),
+            outdated: pod.zip(template.as_ref()).is_some_and(|(pod, template)| pod::revision(pod) != pod::revision(template)),
+            has_data: false,
+        }
+    };
+    Deployed {
+        workload: spec.workload.clone(),
+        removing: is_deleted(resource),
+        route: spec.is_plain().then(|| spec.route.clone()),
+        containers: spec.containers().map(container).collect(),
+    }
+}
+
+/// The resource's status. It changes whenever [`deployed`] does, so an observer can tell when to read the Pods.
+pub(crate) fn status(config: &KubernetesConfig, resource: &Value, spec: &Spec, pods: &[Value], problem: Option<&Error>) -> Value {
+    let containers = deployed(config, resource, spec, pods).containers;
+    let is_ready = |pod: &&Value| !is_deleted(pod) && condition(pod, "Ready")["status"] == "True";
+    let ready = pods.iter().filter(is_ready).count();
+    let phase = if problem.is_some() {
+        "Failed"
+    } else if is_deleted(resource) {
+        "Removing"
+    } else if ready != containers.len() {
+        "Pending"
+    } else if containers.iter().any(|container| container.outdated) {
+        "Outdated"
+    } else {
+        "Ready"
+    };
+    let describe = |container: &Container| {
+        json!({
+            "name": container.name,
+            "incarnation": container.incarnation,
+            "address": container.address.as_deref().unwrap_or_default(),
+            "outdated": container.outdated,
+            "state": match &container.status {
+                Status::Pending(why) => format!("Pending: {why}"),
+                Status::Running => "Running".to_owned(),
+                Status::Ended(why) => format!("Ended: {why}"),
+            },
+        })
+    };
+    let mut status = json!({
+        "observedGeneration": resource["metadata"]["generation"],
+        "type": if spec.is_plain() { "plain" } else { "cell" },
+        "phase": phase,
+        "ready": ready,
+        "containers": Value::from_iter(containers.iter().map(describe)),
+    });
+    if let Some(problem) = problem {
+        status["problem"] = problem.to_string().into();
+    }
+    status
+}
+
+/// The Pod's UID, and how often the kubelet has restarted all of its processes.
+pub(crate) fn incarnation(pod: &Value) -> String {
+    let restarts = processes(pod).filter_map(|process| process["restartCount"].as_u64()).min();
+    format!("{}.{}", text(&pod["metadata"]["uid"]), restarts.unwrap_or_default())
+}
+
+/// The port is the Pod's own, since an outdated Pod may not have the description's. A Pod that has ended still shows its IP, which
+/// another Pod may have by now.
+fn address(pod: &Value) -> Option<String> {
+    let ip = text(&pod["status"]["podIP"]).parse().ok().filter(|_| !has_ended(pod))?;
+    let mut ports = each(&pod["spec"]["containers"]).flat_map(|container| each(&container["ports"]));
+    let port = ports.find(|port| port["name"] == "redis")?["containerPort"].as_u64()?;
+    Some(SocketAddr::new(ip, port.try_into().ok()?).to_string())
+}
+
+fn state(pod: &Value) -> Status {
+    if is_deleted(pod) {
+        return Status::Pending("its Pod is terminating".to_owned());
+    }
+    if has_ended(pod) {
+        let reason = pod["status"]["reason"].as_str().unwrap_or("no reason given");
+        return Status::Ended(format!("its Pod has ended: {reason}"));
+    }
+    if processes(pod).next().is_none() {
+        let unscheduled = condition(pod, "PodScheduled")["message"].as_str();
+        return Status::Pending(unscheduled.unwrap_or("its Pod is starting").to_owned());
+    }
+    let Some(process) = processes(pod).find(|process| process["state"]["running"].is_null()) else {
+        return Status::Running;
+    };
+    let name = text(&process["name"]);
+    let ends = ["state", "lastState"].map(|key| &process[key]["terminated"]);
+    match ends.into_iter().find(|end| !end.is_null()) {
+        Some(end) => Status::Ended(format!("the {name} exited with {}: {}", end["exitCode"], text(&end["reason"]))),
+        None => Status::Pending(format!("the {name} waits: {}", text(&process["state"]["waiting"]["reason"]))),
+    }
+}
+
+fn has_ended(pod: &Value) -> bool {
+    matches!(text(&pod["status"]["phase"]), "Failed" | "Succeeded")
+}
+
+/// The statuses of the workload's own processes. An admission webhook may have added others.
+fn processes(pod: &Value) -> impl Iterator<Item = &Value> {
+    each(&pod["status"]["initContainerStatuses"])
+        .chain(each(&pod["status"]["containerStatuses"]))
+        .filter(|process| matches!(text(&process["name"]), "proxy" | "server" | "replay"))
+}
+
+fn condition<'a>(pod: &'a Value, name: &str) -> &'a Value {
+    each(&pod["status"]["conditions"]).find(|condition| condition["type"] == name).unwrap_or(&Value::Null)
+}

@@ -1,0 +1,125 @@
+//! The custom resource, and what each action makes of it. packaging/kubernetes/crd.yaml has its schema.
+
+use crate::api::{Error, name_of};
+use redoubt_workload::{Action, Kind, Server, Token, Workload};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+/// Keeps a deleted resource until the controller has removed its objects.
+pub(crate) const FINALIZER: &str = "redoubt.io/cleanup";
+
+/// The `spec` of a RedoubtWorkload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Spec {
+    pub(crate) site: String,
+    /// The token of the last action.
+    pub(crate) token: Token,
+    pub(crate) workload: Workload,
+    /// The container of a plain instance's master.
+    #[serde(default)]
+    pub(crate) route: String,
+}
+
+impl Spec {
+    /// Reads a resource's spec. A placeholder has none.
+    pub(crate) fn of(resource: &Value, site: &str) -> Result<Option<Spec>, Error> {
+        let name = name_of(resource);
+        match Option::<Spec>::deserialize(&resource["spec"]) {
+            Ok(Some(spec)) if spec.site != site => Err(Error::Refused(format!(
+                "{name} belongs to the cluster {}, not {site}: each cluster needs its own namespace",
+                spec.site
+            ))),
+            Ok(spec) => Ok(spec),
+            Err(error) => Err(Error::Refused(format!("read the resource {name}: {error}"))),
+        }
+    }
+
+    /// The spec after an action.
+    pub(crate) fn after(before: Option<Spec>, site: &str, token: Token, action: &Action) -> Result<Spec, Error> {
+        let mut spec = match (before, action) {
+            (Some(spec), _) => spec,
+            (None, Action::Apply(workload)) => Spec {
+                site: site.to_owned(),
+                token,
+                workload: workload.clone(),
+                route: String::new(),
+            },
+            (None, _) => return Err(Error::Refused("there is no such workload".to_owned())),
+        };
+        check_token(token, spec.token)?;
+        spec.token = token;
+        match action {
+            Action::Apply(workload) if discriminant(&workload.kind) != discriminant(&spec.workload.kind) => {
+                return Err(Error::Refused("a workload's kind can't change".to_owned()));
+            }
+            Action::Apply(workload) => spec.workload = workload.clone(),
+            Action::Route { master, .. } => spec.route.clone_from(master),
+            Action::Revive { .. } | Action::Restart { .. } | Action::Remove { .. } => {}
+        }
+        Ok(spec)
+    }
+
+    pub(crate) fn server(&self) -> Result<&Server, Error> {
+        match &self.workload.kind {
+            Kind::Cell(cell) => Ok(&cell.server),
+            Kind::Plain(server) => Ok(server),
+            Kind::Node(_) | Kind::Etcd(_) => Err(Error::Refused(
+                "the operator runs no quorum members in Kubernetes: install journal nodes with the Helm chart".to_owned(),
+            )),
+        }
+    }
+
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self.workload.kind, Kind::Plain(_))
+    }
+
+    /// The name of each container, and the name of its Pod.
+    pub(crate) fn containers(&self) -> impl Iterator<Item = (String, String)> {
+        let Spec { site, workload, .. } = self;
+        (0..workload.containers).map(move |n| (format!("{site}-{n}"), format!("{}-{n}", workload.name)))
+    }
+
+    /// The name of a container's Pod, if the container is on this site.
+    pub(crate) fn pod_of(&self, container: &str) -> Option<String> {
+        self.containers().find(|(name, _)| name == container).map(|(_, pod)| pod)
+    }
+}
+
+/// The tokens that removed workloads. Only the latest epoch needs names, since every token of an earlier one is outdated.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Removals {
+    epoch: u64,
+    tasks: BTreeMap<String, u64>,
+}
+
+impl Removals {
+    pub(crate) fn check(&self, workload: &str, token: Token) -> Result<(), Error> {
+        let task = self.tasks.get(workload).copied().unwrap_or_default();
+        check_token(token, Token { epoch: self.epoch, task })
+    }
+
+    pub(crate) fn record(&mut self, workload: &str, token: Token) -> Result<(), Error> {
+        self.check(workload, token)?;
+        if token.epoch > self.epoch {
+            self.epoch = token.epoch;
+            self.tasks.clear();
+        }
+        self.tasks.insert(workload.to_owned(), token.task);
+        Ok(())
+    }
+}
+
+pub(crate) fn check_token(token: Token, highest: Token) -> Result<(), Error> {
+    if token == Token::NONE {
+        return Err(Error::Refused("the operator does not hold the lease".to_owned()));
+    }
+    if token < highest {
+        return Err(Error::Refused(format!(
+            "task {} of epoch {} is outdated: the cluster has seen task {} of epoch {}",
+            token.task, token.epoch, highest.task, highest.epoch
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! The pure cores, as tables. operator/tests/kubernetes.rs runs the rest against real API servers.
+
+use crate::objects::{Part, is_surplus};
+use crate::resource::{Removals, Spec};
+use crate::{KubernetesConfig, pod, report};
+use redoubt_workload::{Status, Token};
+use serde_json::{Value, from_value, json};
+
+fn config() -> KubernetesConfig {
+    from_value(json!({ "namespace": "redoubt", "image": "redoubt" })).unwrap()
+}
+
+fn spec(kind: &str, body: Value) -> Spec {
+    let workload = json!({ "name": "orders", "containers": 2, kind: body });
+    from_value(json!({ "site": "east", "token": { "epoch": 1, "task": 1 }, "workload": workload })).unwrap()
+}
+
+fn server() -> Value {
+    json!({ "port": 6379, "endpoints": ["a:7100"] })
+}
+
+#[test]
+fn design_1_a_pods_status_gives_its_containers_state() {
+    let pending = |why: &str| Status::Pending(why.to_owned());
+    let ended = |why: &str| Status::Ended(why.to_owned());
+    let killed = json!({ "terminated": { "exitCode": 137, "reason": "OOMKilled" } });
+    let waiting = |reason| json!({ "waiting": { "reason": reason } });
+    let with = |name: &str, state: &Value, last: &Value| {
+        json!({
+            "initContainerStatuses": [{ "name": name, "state": state, "lastState": last }],
+            "containerStatuses": [{ "name": "proxy", "state": { "running": {} } }],
+        })
+    };
+    let none = json!({});
+    let rows = [
+        (json!({}), pending("its Pod is starting")),
+        (json!({ "conditions": [{ "type": "PodScheduled", "message": "no node fits" }] }), pending("no node fits")),
+        (with("server", &waiting("ErrImagePull"), &none), pending("the server waits: ErrImagePull")),
+        (with("server", &json!({ "running": {} }), &killed), Status::Running),
+        (with("mesh-init", &killed, &none), Status::Running),
+        (with("server", &killed, &none), ended("the server exited with 137: OOMKilled")),
+        (with("replay", &waiting("CrashLoopBackOff"), &killed), ended("the replay exited with 137: OOMKilled")),
+        (json!({ "phase": "Failed", "reason": "Evicted" }), ended("its Pod has ended: Evicted")),
+    ];
+    let spec = spec("cell", json!({ "server": server() }));
+    for (status, expected) in rows {
+        let pods = [json!({ "metadata": { "name": "orders-1" }, "status": status })];
+        let containers = report::deployed(&config(), &none, &spec, &pods).containers;
+        assert_eq!(containers[0].status, pending("its Pod does not exist yet"));
+        assert_eq!(containers[1].status, expected, "{status}");
+    }
+}
+
+#[test]
+fn design_1_only_a_change_that_a_pod_can_see_outdates_it() {
+    // A server's field, its new value, and whether a plain server and a cell need a restart.
+    let rows = [
+        ("port", json!(7000), [true, true]),
+        ("config", json!(["maxmemory 1gb"]), [true, true]),
+        ("secret", json!("orders"), [true, true]),
+        ("endpoints", json!(["b:7100"]), [false, true]),
+        ("addresses", json!([{ "ip": "10.0.0.1", "prefix": 24 }]), [false, false]),
+    ];
+    let revisions = |server: Value| {
+        [spec("plain", server.clone()), spec("cell", json!({ "server": server }))]
+            .map(|spec| pod::revision(&pod::template(&config(), &spec).unwrap()).to_owned())
+    };
+    for (field, value, expected) in rows {
+        let mut changed = server();
+        changed[field] = value;
+        let (before, after) = (revisions(server()), revisions(changed));
+        assert_eq!([0, 1].map(|n| before[n] != after[n]), expected, "{field}");
+    }
+}
+
+#[test]
+fn design_1_a_plain_service_selects_the_master_or_nothing() {
+    for (route, pod) in [("", ""), ("east-1", "orders-1"), ("west-1", ""), ("east-2", "")] {
+        let spec = Spec { route: route.to_owned(), ..spec("plain", server()) };
+        let service = Part::ClientService.wanted(&config(), &json!({}), &spec, None).unwrap();
+        assert_eq!(service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], pod, "{route}");
+    }
+}
+
+#[test]
+fn design_1_only_the_claims_beyond_the_count_are_deleted() {
+    let rows = [("data-orders-1", false), ("data-orders-2", true), ("data-orders-10", true), ("data-orders-2-0", false), ("copy-2", false)];
+    for (name, expected) in rows {
+        let claim = json!({ "metadata": { "name": name } });
+        assert_eq!(is_surplus(&claim, &spec("plain", server())), expected, "{name}");
+    }
+}
+
+#[test]
+fn design_1_a_removal_outdates_earlier_tokens() {
+    let mut removals = Removals::default();
+    removals.record("carts", Token { epoch: 1, task: 3 }).unwrap();
+    removals.record("orders", Token { epoch: 2, task: 7 }).unwrap();
+    assert_eq!(json!(removals), json!({ "epoch": 2, "tasks": { "orders": 7 } }));
+    let rows = [("orders", 2, 6, false), ("orders", 2, 7, true), ("orders", 3, 1, true), ("carts", 1, 2, false), ("carts", 2, 6, true)];
+    for (name, epoch, task, is_accepted) in rows {
+        let token = Token { epoch, task };
+        assert_eq!(removals.check(name, token).is_ok(), is_accepted, "{name} {token:?}");
+    }
+}

@@ -28,8 +28,6 @@ guides! {
 
     // design_1_the_guide_to_the_agent_works: "docs/agent.md",
 
-    // design_1_the_guide_to_kubernetes_works: "docs/kubernetes.md",
-
     design_2_the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
 
     design_3_the_guide_to_the_members_file_works: "docs/members-file.md",

@@ -1,1 +1,102 @@
-//! SKELETON
+//! Kubernetes, with real API servers and controller managers, and a kubelet of the tests' own. Needs root and helm.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | `KUBE_BIN` | the directory that `fetch-kubernetes` has filled | `tools/kubernetes/bin` in the target directory |
+//! | `KUBE_AWAY_SECONDS` | how long an API server is away | 5 |
+
+mod client;
+mod cluster;
+mod contract;
+mod kubelet;
+mod pod;
+mod relay;
+mod two_clusters;
+mod volume;
+
+use crate::lab::PATIENCE;
+use redoubt_tests::{binary, eventually};
+use serde_json::Value;
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use std::{env, fs};
+use tokio::process::{Child, Command};
+
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const POLL_PAUSE: Duration = Duration::from_millis(250);
+
+/// Runs the calling test again in a private network, with a bridge for the Pods. Returns the scratch directory in that run.
+async fn enter() -> Option<PathBuf> {
+    let dir = crate::lab::isolated()?;
+    std::os::unix::fs::symlink(format!("{REPOSITORY}/packaging"), dir.join("packaging")).unwrap();
+    // A bridge without a fixed MAC address takes that of one of its ports.
+    shell(&dir, "ip link add pods address 02:00:00:00:00:01 up type bridge").await;
+    Some(dir)
+}
+
+/// A command that sees the test's clusters, and no setting or credential of the caller.
+fn command(dir: &Path, program: &str) -> Command {
+    let exe = env::current_exe().unwrap();
+    let in_target = || exe.ancestors().map(|dir| dir.join("tools/kubernetes/bin")).find(|bin| bin.exists());
+    let kubernetes = env::var_os("KUBE_BIN").map(PathBuf::from).or_else(in_target);
+    let kubernetes = kubernetes.expect("run operator/tests/fetch-kubernetes TARGET/tools/kubernetes/bin");
+    let mut path = vec![Path::new(REPOSITORY).join(kubernetes), binary("")];
+    path.extend(env::split_paths(&env::var_os("PATH").unwrap()));
+    let mut command = Command::new(program);
+    command
+        .env_clear()
+        .env("PATH", env::join_paths(path).unwrap())
+        .env("HOME", dir)
+        .env("KUBECONFIG", "east/kubeconfig:west/kubeconfig")
+        .current_dir(dir)
+        .stdin(Stdio::null());
+    command
+}
+
+/// Runs a script, which must succeed.
+async fn shell(dir: &Path, script: &str) -> String {
+    let ran = output(command(dir, "sh").args(["-ec", script])).await;
+    ran.unwrap_or_else(|errors| panic!("{script}\n{errors}"))
+}
+
+/// A command's output, or its errors if it fails.
+async fn output(command: &mut Command) -> Result<String, String> {
+    let ended = tokio::time::timeout(PATIENCE, command.output()).await.unwrap().unwrap();
+    match ended.status.success() {
+        true => Ok(String::from_utf8(ended.stdout).unwrap()),
+        false => Err(String::from_utf8(ended.stderr).unwrap()),
+    }
+}
+
+/// Starts a process that is killed with its handle.
+fn spawn(command: &mut Command, log: &Path) -> Child {
+    let log = fs::File::options().create(true).append(true).open(log).unwrap();
+    command.stdout(log.try_clone().unwrap()).stderr(log);
+    command.kill_on_drop(true).spawn().unwrap()
+}
+
+/// Looks until it sees something that meets the condition. Prints how long that took.
+async fn until<T: Debug>(what: &str, look: impl AsyncFn() -> T, condition: impl Fn(&T) -> bool) -> T {
+    let start = Instant::now();
+    let seen = eventually(what, PATIENCE, || async {
+        let seen = look().await;
+        if condition(&seen) {
+            return Ok(seen);
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+        Err(format!("{seen:?}"))
+    })
+    .await;
+    println!("{:5.1} s  {what}", start.elapsed().as_secs_f64());
+    seen
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))
+}
+
+fn each(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}

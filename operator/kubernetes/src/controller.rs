@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::{join_all, join3};
 use kube::ResourceExt;
 use kube::runtime::watcher::{self, Event};
-use redoubt_executor::{Command, Weight};
+use redoubt_executor::{Command, Failure, Weight};
 use std::collections::{BTreeMap, BTreeSet};
 use futures_util::stream::FuturesUnordered;
 use std::pin::pin;
@@ -102,7 +102,8 @@ async fn settle(site: &KubernetesSite, name: String) -> String {
         site.env.sleep(CHANGE_PAUSE).await;
         match outcome {
             Ok(()) => return name,
-            Err(failure) if pause == RETRY_PAUSE => warn!("cluster {}: {failure}", site.name),
+            Err(Failure::Refused(why)) if pause == RETRY_PAUSE => warn!("{}: could not reconcile {name}: {why}", site.name),
+            // The executor logs the other failures.
             Err(_) => {}
         }
         let _ = site.env.timeout(pause, site.backlog.wait_for_change(&name)).await;
@@ -148,7 +149,7 @@ async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relist
     let config = watcher::Config::default()
         .labels(if is_resource { "" } else { WORKLOAD_LABEL })
         .timeout(SILENCE_MAX.as_secs() as u32 / 2);
-    let subject = format!("cluster {}: the watch of {}", site.name, kind.resource().plural);
+    let subject = format!("{}: the watch of {}", site.name, kind.resource().plural);
     let mut events = pin!(watcher::watcher(api.watchable(kind), config));
     let mut failures = 0;
     while failures < WATCH_FAILURES_MAX && let Some(event) = events.next().await {

@@ -1,0 +1,105 @@
+//! The tests' own client of an API server. Paths such as `pods/orders-0` are within the namespace `redoubt`.
+
+use super::{each, text, until};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+/// An object, or the HTTP status and a message. The status is 0 without an answer.
+pub(super) type Answer<T = Value> = Result<T, (u16, String)>;
+
+#[derive(Clone)]
+pub(super) struct Client {
+    http: reqwest::Client,
+    url: String,
+    pub(super) token: String,
+}
+
+impl Client {
+    pub(super) fn new(url: String, ca: &[u8], token: &str) -> Client {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .timeout(crate::lab::PATIENCE)
+            .tls_certs_only([reqwest::Certificate::from_pem(ca).unwrap()]);
+        Client { http: http.build().unwrap(), url, token: token.to_owned() }
+    }
+
+    pub(super) async fn as_account(&self, account: &str) -> Answer<Client> {
+        let granted = self.post(&format!("serviceaccounts/{account}/token"), json!({})).await?;
+        Ok(Client { token: text(&granted["status"]["token"]).to_owned(), ..self.clone() })
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Answer {
+        self.send(Method::GET, path, None).await
+    }
+
+    pub(super) async fn post(&self, path: &str, object: Value) -> Answer {
+        self.send(Method::POST, path, Some(object)).await
+    }
+
+    pub(super) async fn patch(&self, path: &str, patch: Value) -> Answer {
+        self.send(Method::PATCH, path, Some(patch)).await
+    }
+
+    pub(super) async fn delete(&self, path: &str, options: Value) -> Answer {
+        self.send(Method::DELETE, path, Some(options)).await
+    }
+
+    /// Waits until an object exists and meets the condition.
+    pub(super) async fn until(&self, what: &str, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        until(what, async || self.get(path).await, |seen| seen.as_ref().is_ok_and(&condition)).await.unwrap()
+    }
+
+    pub(super) async fn until_gone(&self, path: &str) {
+        until(&format!("the end of {path}"), async || self.get(path).await, |seen| matches!(seen, Err((404, _)))).await.unwrap_err();
+    }
+
+    /// The ready addresses of a Service, as the controller manager publishes them.
+    pub(super) async fn endpoints(&self, service: &str) -> Answer<Vec<String>> {
+        let slices = self.get(&format!("endpointslices?labelSelector=kubernetes.io/service-name={service}")).await?;
+        let mut addresses = Vec::new();
+        for slice in each(&slices["items"]) {
+            for endpoint in each(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] == true) {
+                addresses.push(format!("{}:{}", text(&endpoint["addresses"][0]), slice["ports"][0]["port"]));
+            }
+        }
+        Ok(addresses)
+    }
+
+    /// Waits for the end of a workload's resource, and checks that its objects went before it.
+    pub(super) async fn assert_removed(&self, workload: &str) {
+        self.until_gone(&format!("redoubtworkloads/{workload}")).await;
+        let has_none = |list: &Value| !each(&list["items"]).any(|item| text(&item["metadata"]["name"]).contains(workload));
+        for kind in ["statefulsets", "services", "poddisruptionbudgets", "pods", "persistentvolumeclaims"] {
+            let list = self.get(kind).await.unwrap();
+            assert!(has_none(&list), "{list}");
+        }
+        for kind in ["controllerrevisions", "endpointslices"] {
+            self.until(&format!("the collection of {kind}"), kind, has_none).await;
+        }
+    }
+
+    async fn send(&self, method: Method, path: &str, body: Option<Value>) -> Answer {
+        let group = match path.split(['/', '?']).next().unwrap() {
+            "" => None,
+            "redoubtworkloads" => Some("apis/redoubt.io"),
+            "statefulsets" | "controllerrevisions" => Some("apis/apps"),
+            "poddisruptionbudgets" => Some("apis/policy"),
+            "endpointslices" => Some("apis/discovery.k8s.io"),
+            _ => Some("api"),
+        };
+        let prefix = group.map(|group| format!("/{group}/v1/namespaces/redoubt/")).unwrap_or_default();
+        let format = if method == Method::PATCH { "merge-patch+json" } else { "json" };
+        let request = self.http.request(method, format!("{}{prefix}{path}", self.url))
+            .bearer_auth(&self.token)
+            .header("content-type", format!("application/{format}"))
+            .body(body.map(|body| body.to_string()).unwrap_or_default());
+        let unanswered = |error| (0, format!("{error:?}"));
+        let response = request.send().await.map_err(unanswered)?;
+        let (status, body) = (response.status(), response.text().await.map_err(unanswered)?);
+        match status.is_success() {
+            true => Ok(serde_json::from_str(&body).unwrap_or_else(|_| body.into())),
+            false => Err((status.as_u16(), body)),
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! `KubernetesSite` keeps the contract of a site, under the manifest's service account. The test acts as the operator.
+
+use super::cluster::Cluster;
+use super::{enter, shell, text, until};
+use futures_util::future::join_all;
+use redoubt_env::Env;
+use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
+use redoubt_kubernetes::KubernetesSite;
+use redoubt_workload::{Action, Container, Site, Status, Token};
+use serde_json::{Value, from_value, json};
+use std::sync::Arc;
+
+/// It has what a shell, the kubelet or redis.conf could misread.
+const PASSWORD: &str = r#"a "b" \n $(POD) 'c"#;
+/// Epochs follow the time in milliseconds.
+const EPOCH: u64 = 1_800_000_000_000;
+
+#[tokio::test]
+async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
+    let Some(dir) = enter().await else { return };
+    let cluster = Cluster::start(&dir, "east", 1).await;
+    shell(&dir, "kubectl create namespace redoubt
+        kubectl -n redoubt apply -f packaging/kubernetes/crd.yaml -f packaging/kubernetes/rbac.yaml").await;
+    let secret = json!({ "metadata": { "name": "login" }, "stringData": { "password": PASSWORD } });
+    cluster.admin.post("secrets", secret).await.unwrap();
+    let account = cluster.admin.as_account("redoubt-operator").await.unwrap();
+    account.until("the definition and the rights", "redoubtworkloads", Value::is_object).await;
+    for path in ["secrets/login", "configmaps", "/api/v1/nodes", "/api/v1/namespaces/default/pods"] {
+        assert_eq!(account.get(path).await.unwrap_err().0, 403, "{path}");
+    }
+    cluster.write_kubeconfig("account", &account.token);
+
+    let mut test = Test { site: site(&cluster, "east", "1Gi"), cluster };
+    test.the_highest_token_wins_a_race().await;
+    test.wrong_actions_are_refused().await;
+    test.the_schema_refuses_wrong_resources().await;
+    let controller = control(&test.site);
+    test.a_change_waits_for_one_restart().await;
+    controller.abort();
+    // A StatefulSet's storage can't change, and that must not block other changes.
+    test.site = site(&test.cluster, "east", "2Gi");
+    let controller = control(&test.site);
+    test.only_a_lower_count_deletes_data().await;
+    test.a_strangers_object_is_left_alone().await;
+    controller.abort();
+    test.a_delayed_apply_does_not_undo_a_removal().await;
+
+    test.cluster.close_gate().await;
+    let seen = until("a failed observation", async || test.site.observe().await, Result::is_err).await;
+    assert!(matches!(seen, Err(Failure::Transient(_))), "{seen:?}");
+}
+
+fn site(cluster: &Cluster, name: &str, storage: &str) -> Arc<KubernetesSite> {
+    let config = json!({
+        "kubeconfig": cluster.dir.join("account"),
+        "context": "east",
+        "namespace": "redoubt",
+        "image": "redoubt",
+        "server-image": "redis",
+        "image-pull-secrets": ["registry"],
+        "storage": storage,
+        "storage-class": "fast",
+        "resources": { "server": { "requests": { "cpu": "0.5" } } },
+        "node-selector": { "pool": "data" },
+        "anti-affinity": "preferred",
+        "service-type": "NodePort",
+    });
+    let env = Env::real();
+    let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
+    Arc::new(KubernetesSite::new(&env, &executor, name, &from_value(config).unwrap()))
+}
+
+fn control(site: &Arc<KubernetesSite>) -> tokio::task::JoinHandle<()> {
+    let site = Arc::clone(site);
+    tokio::spawn(async move { site.control().await })
+}
+
+fn apply(name: &str, containers: u64, port: u16) -> Value {
+    let addresses = json!([{ "ip": "fd77::100", "prefix": 64 }]);
+    let server = json!({ "port": port, "secret": "login", "config": ["databases 3"], "addresses": addresses, "endpoints": [] });
+    json!({ "apply": { "name": name, "containers": containers, "plain": server } })
+}
+
+fn remove(name: &str) -> Value {
+    json!({ "remove": { "workload": name } })
+}
+
+async fn ask(container: &Container, line: &str) -> redis::RedisResult<redis::Value> {
+    let client = redis::Client::open(format!("redis://{}", container.address.as_ref().unwrap()))?;
+    let mut connection = client.get_multiplexed_async_connection().await?;
+    redis::cmd("AUTH").arg(PASSWORD).exec_async(&mut connection).await?;
+    redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).query_async(&mut connection).await
+}
+
+struct Test {
+    cluster: Cluster,
+    site: Arc<KubernetesSite>,
+}
+
+impl Test {
+    async fn the_highest_token_wins_a_race(&self) {
+        assert_eq!(self.site.observe().await, Ok(Vec::new()));
+        let racers = [3, 6, 1, 5, 2, 4].map(|task| self.perform(task, apply("cache", task, 6379)));
+        for outcome in join_all(racers).await {
+            assert!(outcome.as_ref().err().is_none_or(|why| why.to_string().contains("outdated")), "{outcome:?}");
+        }
+        assert_eq!(self.containers().await.len(), 6);
+        self.perform(10, apply("cache", 2, 6379)).await.unwrap();
+        let seen = self.site.observe().await.unwrap();
+        assert_eq!(json!({ "apply": seen[0].workload }), apply("cache", 2, 6379));
+    }
+
+    async fn wrong_actions_are_refused(&self) {
+        let other = |name, kind: &str, body| json!({ "apply": { "name": name, "containers": 1, kind: body } });
+        let server = json!({ "port": 6379, "endpoints": [] });
+        let rows = [
+            (9, apply("cache", 1, 6379), "outdated"),
+            (9, remove("cache"), "outdated"),
+            (9, json!({ "route": { "workload": "cache", "master": "east-0" } }), "outdated"),
+            (11, json!({ "revive": { "workload": "new" } }), "no such workload"),
+            (11, apply("New", 1, 6379), "not a valid name"),
+            (11, other("cache", "cell", json!({ "server": server })), "kind can't change"),
+            (11, other("new", "cell", json!({ "server": server, "proxy": { "name": "x" } })), "`name` itself"),
+            (11, other("new", "node", json!({ "listen": "a:1" })), "Helm chart"),
+        ];
+        let before = self.site.observe().await;
+        for (task, action, reason) in rows {
+            assert_refused(self.perform(task, action).await, reason);
+        }
+        let create = from_value(apply("new", 1, 6379)).unwrap();
+        assert_refused(self.site.perform(Token::NONE, Weight::Normal, &create).await, "lease");
+        assert_refused(site(&self.cluster, "west", "1Gi").observe().await.map(drop), "its own namespace");
+        assert_eq!(self.site.observe().await, before);
+    }
+
+    async fn the_schema_refuses_wrong_resources(&self) {
+        let cell = json!({ "server": { "port": 6379, "endpoints": [] } });
+        let rows = [
+            (json!({ "containers": -1 }), "greater than or equal to 0"),
+            (json!({ "replicas": 1 }), "unknown field"),
+            (json!({ "name": "other" }), "the resource's name"),
+            (json!({ "plain": { "port": null } }), "Required"),
+            (json!({ "plain": { "addresses": [{ "ip": "here", "prefix": 8 }] } }), "ipv4"),
+            (json!({ "cell": cell }), "either cell or plain"),
+            (json!({ "cell": cell, "plain": null }), "kind can't change"),
+        ];
+        for (workload, reason) in rows {
+            let patch = json!({ "spec": { "workload": workload } });
+            let answer = self.cluster.admin.patch("redoubtworkloads/cache?fieldValidation=Strict", patch).await;
+            assert!(answer.as_ref().is_err_and(|(_, why)| why.contains(reason)), "{answer:?}");
+        }
+    }
+
+    async fn a_change_waits_for_one_restart(&self) {
+        self.phase("cache", "Ready").await;
+        let old = self.running("").await;
+        assert_eq!(ask(&old, "SET kept 1").await.unwrap_err().code(), Some("READONLY"));
+        assert!(ask(&old, "SELECT 3").await.unwrap_err().to_string().contains("out of range"));
+        ask(&old, "REPLICAOF NO ONE").await.unwrap();
+        ask(&old, "SET kept 1").await.unwrap();
+
+        self.perform(20, apply("cache", 2, 6380)).await.unwrap();
+        assert_eq!(self.containers().await[0], Container { outdated: true, ..old.clone() });
+        let restart = json!({ "restart": { "workload": "cache", "container": "east-0", "incarnation": old.incarnation } });
+        self.perform(21, restart.clone()).await.unwrap();
+        let new = self.running(&old.incarnation).await;
+        self.perform(21, restart).await.unwrap();
+        let containers = self.containers().await;
+        assert_eq!(containers[0], new);
+        assert_eq!([new.outdated, containers[1].outdated], [false, true]);
+        self.phase("cache", "Outdated").await;
+
+        // A master that the kubelet restarts comes back as a replica, in a new incarnation.
+        ask(&new, "REPLICAOF NO ONE").await.unwrap();
+        self.cluster.kubelet.kill("cache-0").await;
+        let revived = self.running(&new.incarnation).await;
+        assert_eq!(ask(&revived, "DEL kept").await.unwrap_err().code(), Some("READONLY"));
+        // Applying the same description again changes nothing.
+        let set = self.cluster.admin.get("statefulsets/cache").await.unwrap();
+        assert_eq!(set["metadata"]["generation"], 2);
+    }
+
+    async fn only_a_lower_count_deletes_data(&self) {
+        let admin = &self.cluster.admin;
+        self.perform(30, apply("cache", 1, 6380)).await.unwrap();
+        admin.until_gone("persistentvolumeclaims/data-cache-1").await;
+        let old = self.running("").await;
+        admin.patch("statefulsets/cache", json!({ "spec": { "replicas": 0 } })).await.unwrap();
+        admin.until("the count's repair", "statefulsets/cache", |set| set["spec"]["replicas"] == 1).await;
+        admin.delete("statefulsets/cache", json!({})).await.unwrap();
+        let set = admin.until("a new StatefulSet", "statefulsets/cache", Value::is_object).await;
+        let is_new = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"];
+        admin.until("its Pod", "pods/cache-0", is_new).await;
+        let new = self.running(&old.incarnation).await;
+        assert_eq!(ask(&new, "EXISTS kept").await.unwrap(), redis::Value::Int(1));
+    }
+
+    async fn a_strangers_object_is_left_alone(&self) {
+        let service = json!({ "metadata": { "name": "shop" }, "spec": { "ports": [{ "port": 80 }] } });
+        let service = self.cluster.admin.post("services", service).await.unwrap();
+        self.perform(40, apply("shop", 1, 6379)).await.unwrap();
+        let resource = self.phase("shop", "Failed").await;
+        assert!(text(&resource["status"]["problem"]).contains("the Service shop exists"), "{resource}");
+        self.perform(41, remove("shop")).await.unwrap();
+        self.cluster.admin.until_gone("redoubtworkloads/shop").await;
+        assert_eq!(self.cluster.admin.get("services/shop").await, Ok(service));
+    }
+
+    async fn a_delayed_apply_does_not_undo_a_removal(&self) {
+        let admin = &self.cluster.admin;
+        // No controller runs. The finalizer keeps the work for the next one.
+        self.perform(51, remove("cache")).await.unwrap();
+        assert!(self.site.observe().await.unwrap()[0].removing);
+        let controller = control(&self.site);
+        admin.assert_removed("cache").await;
+        controller.abort();
+        self.perform(51, remove("cache")).await.unwrap();
+        assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
+
+        // This is the only request of an Apply that has no precondition.
+        let placeholder = json!({ "apiVersion": "redoubt.io/v1", "kind": "RedoubtWorkload", "metadata": { "name": "cache" } });
+        admin.post("redoubtworkloads", placeholder).await.unwrap();
+        assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
+        assert_eq!(self.site.observe().await, Ok(Vec::new()));
+        control(&self.site);
+        admin.assert_removed("cache").await;
+
+        self.perform(52, apply("cache", 1, 6379)).await.unwrap();
+        assert_eq!(ask(&self.running("").await, "EXISTS kept").await.unwrap(), redis::Value::Int(0));
+    }
+
+    async fn perform(&self, task: u64, action: Value) -> Result<(), Failure> {
+        let action: Action = from_value(action).unwrap();
+        self.site.perform(Token { epoch: EPOCH, task }, Weight::Normal, &action).await
+    }
+
+    async fn containers(&self) -> Vec<Container> {
+        self.site.observe().await.unwrap().remove(0).containers
+    }
+
+    /// Waits until the first container answers, in another incarnation than `former`.
+    async fn running(&self, former: &str) -> Container {
+        let look = async || {
+            let first = self.containers().await.remove(0);
+            let is_new = first.status == Status::Running && first.incarnation != former;
+            (is_new && ask(&first, "DBSIZE").await.is_ok(), first)
+        };
+        until("a running server", look, |(answers, _)| *answers).await.1
+    }
+
+    async fn phase(&self, workload: &str, phase: &str) -> Value {
+        let (what, path) = (format!("the phase {phase}"), format!("redoubtworkloads/{workload}"));
+        self.cluster.admin.until(&what, &path, |resource| resource["status"]["phase"] == phase).await
+    }
+}
+
+#[track_caller]
+fn assert_refused(outcome: Result<(), Failure>, reason: &str) {
+    assert!(matches!(&outcome, Err(Failure::Refused(why)) if why.contains(reason)), "{outcome:?} instead of {reason:?}");
+}

@@ -1,0 +1,274 @@
+//! A running Pod. It has its own network namespace. Each container has its own root, with the Pod's user and its own mounts. This
+//! machine's /usr and Redoubt's programs stand in for every image, and a shared hosts file stands in for DNS.
+
+use super::client::Answer;
+use super::cluster::GATE_PORT;
+use super::kubelet::Node;
+use super::{POLL_PAUSE, each, shell, spawn, text, volume};
+use crate::lab::output_of;
+use redoubt_tests::binary;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+
+/// Shorter than any Pod asks for, so that a test need not wait long for a hung one.
+const GRACE: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// In the test's private /run.
+const HOSTS: &str = "/run/hosts";
+/// Builds a root in the current directory.
+const IMAGE: &str = r#"
+mkdir -p usr dev proc etc programs var/lib/redoubt; touch etc/hosts
+for dir in bin lib lib64; do ln -sfn "usr/$dir" "$dir"; done
+for dir in usr dev proc; do mount --rbind "/$dir" "$dir"; done
+"#;
+
+pub(super) struct Pod {
+    pub(super) name: String,
+    pub(super) reported: Value,
+    ip: String,
+    /// The name of its namespace, and of its port on the bridge.
+    link: String,
+    /// The sidecars, and then the main container.
+    containers: Vec<Container>,
+    is_ready: watch::Receiver<bool>,
+    is_job: bool,
+    is_lost: bool,
+    kill_at: Option<Instant>,
+}
+
+struct Container {
+    spec: Value,
+    /// Mounts everything, and runs its arguments in the container.
+    script: String,
+    variables: BTreeMap<String, String>,
+    log: PathBuf,
+    child: Option<Child>,
+    restarts: u32,
+    has_sigterm: bool,
+}
+
+impl Pod {
+    pub(super) async fn start(node: &Node, object: &Value, host: u8) -> Answer<Pod> {
+        let (name, spec) = (text(&object["metadata"]["name"]), &object["spec"]);
+        let (ip, link) = (format!("10.78.{}.{host}", node.number), format!("{}{host}", node.cluster));
+        let mut containers = Vec::new();
+        for container in each(&spec["initContainers"]).chain(each(&spec["containers"])) {
+            containers.push(Container {
+                spec: container.clone(),
+                script: script(node, object, container).await?,
+                variables: variables(node, object, container, &ip).await?,
+                log: node.dir.join(format!("{name}.{}.log", text(&container["name"]))),
+                child: None,
+                restarts: 0,
+                has_sigterm: false,
+            });
+        }
+        let network = format!(
+            "ip netns add {link}; ip link add {link} master pods up type veth peer name eth0 netns {link}
+             ip -n {link} address add {ip}/16 dev eth0; ip -n {link} link set eth0 up; ip -n {link} link set lo up"
+        );
+        shell(&node.dir, &network).await;
+        let service = spec["subdomain"].as_str().unwrap_or("none");
+        publish(&format!("{name}.{service}.redoubt.svc.{}.example", node.cluster), &ip);
+        let (readiness, is_ready) = watch::channel(false);
+        tokio::spawn(keep_probing(ip.clone(), spec["containers"][0].clone(), readiness));
+        Ok(Pod {
+            name: name.to_owned(),
+            reported: Value::Null,
+            ip,
+            link,
+            containers,
+            is_ready,
+            is_job: spec["restartPolicy"] == "OnFailure",
+            is_lost: false,
+            kill_at: None,
+        })
+    }
+
+    /// Starts the processes that should run, and returns the Pod's status.
+    pub(super) fn tend(&mut self) -> Value {
+        let (mut statuses, mut phase) = (Vec::new(), "Running");
+        let mut is_ready = *self.is_ready.borrow() && !self.is_lost;
+        for container in &mut self.containers {
+            if container.child.is_none() && !self.is_lost {
+                container.start(&self.link);
+            }
+            let mut status = json!({
+                "name": container.spec["name"],
+                "restartCount": container.restarts,
+                "state": { "running": {} },
+            });
+            if let Some(code) = container.exit_code().filter(|_| !self.is_lost) {
+                status["state"] = json!({ "terminated": { "exitCode": code, "reason": "Exited" } });
+                is_ready = false;
+                if self.is_job && code == 0 {
+                    phase = "Succeeded";
+                } else {
+                    container.child = None;
+                    container.restarts += 1;
+                }
+            }
+            statuses.push(status);
+        }
+        let main = statuses.pop();
+        json!({
+            "phase": phase,
+            "podIP": self.ip,
+            "podIPs": [{ "ip": self.ip }],
+            "conditions": [{ "type": "Ready", "status": if is_ready { "True" } else { "False" } }],
+            "initContainerStatuses": statuses,
+            "containerStatuses": [main],
+        })
+    }
+
+    /// Stops the containers, the last one first. Returns whether they are known to have ended.
+    pub(super) fn terminate(&mut self) -> bool {
+        if *self.kill_at.get_or_insert(Instant::now() + GRACE) < Instant::now() {
+            self.signal(Signal::KILL);
+        }
+        for container in self.containers.iter_mut().rev() {
+            if container.child.is_some() && container.exit_code().is_none() {
+                if !std::mem::replace(&mut container.has_sigterm, true) {
+                    container.signal(Signal::TERM);
+                }
+                return false;
+            }
+        }
+        !self.is_lost
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        self.containers.iter().for_each(|container| container.signal(signal));
+    }
+
+    pub(super) fn lose(&mut self) {
+        output_of(std::process::Command::new("ip").args(["link", "set", &self.link, "down"]));
+        self.signal(Signal::KILL);
+        self.is_lost = true;
+    }
+
+    /// A command that runs its arguments in the main container.
+    pub(super) fn enter(&self) -> Command {
+        self.containers.last().unwrap().enter(&self.link)
+    }
+}
+
+impl Drop for Pod {
+    /// The address of a Pod that is gone does not even refuse connections.
+    fn drop(&mut self) {
+        self.lose();
+    }
+}
+
+impl Container {
+    fn start(&mut self, namespace: &str) {
+        let expand = |part: &str| {
+            let variables = self.variables.iter();
+            variables.fold(part.to_owned(), |part, (name, value)| part.replace(&format!("$({name})"), value))
+        };
+        let words = each(&self.spec["command"]).map(|word| Vec::from_iter(text(word).split("$$").map(expand)).join("$"));
+        self.child = Some(spawn(self.enter(namespace).args(words), &self.log));
+    }
+
+    fn enter(&self, namespace: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{namespace}"));
+        command.args(["unshare", "--mount", "sh", "-ec", &self.script, "sh"]);
+        command.env_clear().envs(&self.variables).stdin(Stdio::null());
+        command
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        let status = self.child.as_mut()?.try_wait().unwrap()?;
+        status.code().or(status.signal().map(|signal| 128 + signal))
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(pid) = self.child.as_ref().and_then(Child::id) {
+            kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+        }
+    }
+}
+
+async fn script(node: &Node, pod: &Value, container: &Value) -> Answer<String> {
+    let user = &pod["spec"]["securityContext"]["runAsUser"];
+    let mut script = format!(
+        "mkdir -p /run/root; mount -t tmpfs -o mode=755 root /run/root; cd /run/root {IMAGE}
+         mount --bind {HOSTS} etc/hosts; mount --bind {:?} programs\n",
+        binary("")
+    );
+    for mount in each(&container["volumeMounts"]) {
+        let volume = each(&pod["spec"]["volumes"]).find(|volume| volume["name"] == mount["name"]);
+        let source = volume::prepare(node, pod, volume.unwrap()).await?;
+        let source = source.join(mount["subPath"].as_str().unwrap_or_default());
+        let target = text(&mount["mountPath"]);
+        let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
+        script += &format!("install -d -o {user} {source:?} .{target}; mount -o bind,{mode} {source:?} .{target}\n");
+    }
+    Ok(script + &format!(r#"exec unshare --root=. --wd=/var/lib/redoubt --setgid={user} --setuid={user} "$@""#))
+}
+
+async fn variables(node: &Node, pod: &Value, container: &Value, ip: &str) -> Answer<BTreeMap<String, String>> {
+    let given = [
+        ("PATH", "/programs:/usr/local/bin:/usr/bin"),
+        ("TMPDIR", "/var/lib/redoubt"),
+        ("KUBERNETES_SERVICE_HOST", &format!("10.78.{}.1", node.number)),
+        ("KUBERNETES_SERVICE_PORT", &GATE_PORT.to_string()),
+        // Small files make a journal node cheap to start.
+        ("REDOUBT_NODE_EDITLOG_BYTES", "4MiB"),
+        ("REDOUBT_NODE_RESERVE_BYTES", "4MiB"),
+    ];
+    let mut variables = BTreeMap::from(given.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    for variable in each(&container["env"]) {
+        let key = &variable["valueFrom"]["configMapKeyRef"];
+        let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+            Some("status.podIP") => json!(ip),
+            Some("metadata.name") => pod["metadata"]["name"].clone(),
+            Some(label) => pod["metadata"]["labels"][label.split('\'').nth(1).unwrap()].clone(),
+            None if key.is_null() => variable["value"].clone(),
+            None => node.api.get(&format!("configmaps/{}", text(&key["name"]))).await?["data"][text(&key["key"])].take(),
+        };
+        variables.insert(text(&variable["name"]).to_owned(), text(&value).to_owned());
+    }
+    Ok(variables)
+}
+
+/// Overwrites or adds one line of the hosts file, so that readers never miss the others.
+fn publish(name: &str, ip: &str) {
+    const IP_WIDTH: usize = 15;
+    let hosts = fs::read_to_string(HOSTS).unwrap_or_default();
+    let start = hosts.find(&format!(" {name}\n")).map_or(hosts.len(), |at| at - IP_WIDTH);
+    let file = fs::File::options().create(true).write(true).truncate(false).open(HOSTS).unwrap();
+    file.write_all_at(format!("{ip:IP_WIDTH$} {name}\n").as_bytes(), start as u64).unwrap();
+}
+
+async fn keep_probing(ip: String, container: Value, readiness: watch::Sender<bool>) {
+    while !readiness.is_closed() {
+        let passed = tokio::time::timeout(PROBE_TIMEOUT, probe(&ip, &container)).await;
+        readiness.send_replace(matches!(passed, Ok(Ok(true))));
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+}
+
+async fn probe(ip: &str, container: &Value) -> std::io::Result<bool> {
+    let probe = &container["readinessProbe"];
+    let Some(action) = probe.get("httpGet").or(probe.get("tcpSocket")) else { return Ok(true) };
+    let port = each(&container["ports"]).find(|port| port["name"] == action["port"]).unwrap();
+    let mut stream = TcpStream::connect(format!("{ip}:{}", port["containerPort"])).await?;
+    let Some(path) = action["path"].as_str() else { return Ok(true) };
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer.split(' ').nth(1) == Some("200"))
+}

@@ -1,0 +1,85 @@
+//! TCP relays: the gate in front of an API server, and a stand-in for kube-proxy.
+
+use super::client::Client;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+
+/// A Service's client gives up a silent connection after this long.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delays each request to a Service, so that clients leave the cores to the clusters.
+const LATENCY: Duration = Duration::from_millis(20);
+
+pub(super) struct Relay {
+    pub(super) port: u16,
+    task: JoinHandle<()>,
+}
+
+impl Relay {
+    pub(super) async fn between(from: &str, to: String) -> Relay {
+        Relay::listen(from, move |mut near| {
+            let to = to.clone();
+            async move { copy_bidirectional(&mut near, &mut connect(&to).await?).await.map(drop) }
+        })
+        .await
+    }
+
+    /// A port on loopback that leads to a ready endpoint of a Service.
+    pub(super) async fn to_service(api: &Client, service: &'static str) -> Relay {
+        let api = api.clone();
+        Relay::listen("127.0.0.1:0", move |near| serve(near, api.clone(), service)).await
+    }
+
+    /// Closes the port and its connections.
+    pub(super) async fn close(self) {
+        self.task.abort();
+        assert!(self.task.await.unwrap_err().is_cancelled());
+    }
+
+    async fn listen<F>(address: &str, relay: impl Fn(TcpStream) -> F + Send + 'static) -> Relay
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let listener = TcpListener::bind(address).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let task = tokio::spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                let (near, _) = listener.accept().await.unwrap();
+                near.set_nodelay(true).unwrap();
+                connections.spawn(relay(near));
+            }
+        });
+        Relay { port, task }
+    }
+}
+
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    let stream = timeout(CLIENT_TIMEOUT, TcpStream::connect(address)).await??;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+async fn serve(mut near: TcpStream, api: Client, service: &str) -> io::Result<()> {
+    sleep(LATENCY).await;
+    let endpoint = api.endpoints(service).await.unwrap_or_default().pop();
+    let mut far = connect(&endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
+    let (mut request, mut reply) = ([0; 4096], [0; 4096]);
+    loop {
+        let (bytes, to) = tokio::select! {
+            biased;
+            read = far.read(&mut reply) => (&reply[..read?], &mut near),
+            read = timeout(CLIENT_TIMEOUT, near.read(&mut request)) => {
+                sleep(LATENCY).await;
+                (&request[..read??], &mut far)
+            }
+        };
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        to.write_all(bytes).await?;
+    }
+}

@@ -1,0 +1,46 @@
+//! A Pod's volumes, as directories.
+
+use super::client::Answer;
+use super::kubelet::Node;
+use super::{each, text};
+use k8s_openapi::ByteString;
+use serde::Deserialize;
+use serde_json::Value;
+use std::fs;
+use std::path::PathBuf;
+
+/// Creates or updates a volume, and returns its directory. The data of a claim goes by its UID, so a new claim is empty.
+pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<PathBuf> {
+    let mut id = format!("{}-{}", text(&pod["metadata"]["uid"]), text(&volume["name"]));
+    let mut files: Vec<(String, Vec<u8>)> = Vec::new();
+    let entries = |object: Value| object["data"].as_object().cloned().into_iter().flatten();
+    if let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() {
+        let claim = node.api.get(&format!("persistentvolumeclaims/{name}")).await?;
+        id = text(&claim["metadata"]["uid"]).to_owned();
+    } else if let Some(name) = volume["configMap"]["name"].as_str() {
+        let map = node.api.get(&format!("configmaps/{name}")).await?;
+        files.extend(entries(map).map(|(key, value)| (key, text(&value).into())));
+    } else if let Some(name) = volume["secret"]["secretName"].as_str() {
+        let secret = node.api.get(&format!("secrets/{name}")).await?;
+        for item in each(&volume["secret"]["items"]) {
+            assert!(secret["data"][text(&item["key"])].is_string(), "{name} lacks {item}");
+        }
+        files.extend(entries(secret).map(|(key, value)| (key, ByteString::deserialize(value).unwrap().0)));
+    } else if volume["projected"].is_object() {
+        let account = node.api.as_account(text(&pod["spec"]["serviceAccountName"])).await?;
+        files.push(("token".into(), account.token.into()));
+        files.push(("ca.crt".into(), fs::read(node.dir.join("cert.pem")).unwrap()));
+        files.push(("namespace".into(), text(&pod["metadata"]["namespace"]).into()));
+    } else {
+        assert!(volume["emptyDir"].is_object(), "unknown volume {volume}");
+    }
+    let dir = node.dir.join("volumes").join(id);
+    fs::create_dir_all(&dir).unwrap();
+    for (name, content) in files {
+        if fs::read(dir.join(&name)).ok().as_ref() != Some(&content) {
+            fs::write(dir.join(".new"), content).unwrap();
+            fs::rename(dir.join(".new"), dir.join(name)).unwrap();
+        }
+    }
+    Ok(dir)
+}

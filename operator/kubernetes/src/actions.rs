@@ -42,7 +42,7 @@ pub(crate) async fn perform(site: &KubernetesSite, api: Api, token: Token, actio
     let found = api.get(ObjectKind::Workload, name).await?;
     let mut resource = found.unwrap_or_default();
     if is_deleted(&resource) {
-        return Err(Error::Refused(format!("{name} is being removed")));
+        return Err(Error::Unavailable(format!("{name} is being removed")));
     }
     let spec = Spec::after(Spec::of(&resource, &site.name)?, &site.name, token, action)?;
     // This also refuses a workload for which the controller could make no Pod.

@@ -139,6 +139,10 @@ impl Pod<'_> {
         if self.server.secret.is_some() {
             flags.push(("replica-password-file", password_file()));
         }
+        if !cell.replay.contains_key("redis-module") {
+            // The server that builds a base needs the same modules.
+            flags.extend(self.server.modules().map(|path| ("redis-module", literal(path))));
+        }
         let mut replay = self.program("replay", &self.config.resources.replay, flags, &cell.replay)?;
         if let Some(secret) = &self.config.replay_env_secret {
             replay["envFrom"] = json!([{ "secretRef": { "name": secret } }]);
@@ -167,9 +171,11 @@ impl Pod<'_> {
         }
         let mut command = vec![format!("redoubt-{name}")];
         command.extend(flags.iter().map(|(key, value)| format!("--{key}={value}")));
-        command.extend(settings.iter().map(|(key, value)| match value.as_str() {
-            "" => literal(&format!("--{key}")),
-            _ => literal(&format!("--{key}={value}")),
+        command.extend(settings.iter().filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
+            // Of the flags that a description can use, only this one takes no value.
+            ("proxy-protocol", "true") => Some(format!("--{key}")),
+            ("proxy-protocol", "false") => None,
+            _ => Some(literal(&format!("--{key}={value}"))),
         }));
         let mut container = self.container(name, &command, needs, mounts);
         let variable = |name, path| json!({
@@ -199,7 +205,7 @@ impl Pod<'_> {
             "bind 0.0.0.0",
             "protected-mode no",
             // Nothing listens there. The server waits until the operator gives it a role.
-            "replicaof 127.0.0.1 1",
+            "replicaof 127.0.0.1 0",
             "appendonly yes",
         ]);
         server["ports"] = json!([{ "name": "redis", "containerPort": self.server.port }]);
@@ -211,6 +217,7 @@ impl Pod<'_> {
     fn stock_server(&self, lines: &[&str]) -> Value {
         let command: Vec<_> = ["sh", "-ec", START_SERVER, self.server_command(), &password_file()]
             .into_iter()
+            .chain(["repl-diskless-sync-delay 0"])
             .chain(self.server.config.iter().map(String::as_str))
             .chain(lines.iter().copied())
             .chain([format!("dir {DATA_DIR}").as_str(), "daemonize no"])

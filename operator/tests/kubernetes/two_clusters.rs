@@ -84,7 +84,7 @@ impl Test {
     }
 
     async fn the_west_takes_over_from_the_lost_east(&self, clients: &Tokens) {
-        let pods = ["orders-0", "cache-0", "redoubt-journal-0"];
+        let pods = ["orders-0", "cache-0", "redoubt-east-journal-0"];
         self.count_in_cache(&self.east, 2).await;
         for pod in pods {
             self.east.kubelet.lose(pod).await;
@@ -161,7 +161,7 @@ impl Test {
             cluster.admin.assert_removed("cache").await;
         }
         self.plan_until("the end of the deletion", |plan| plan.settled).await;
-        let journals = self.west.kubelet.exec("redoubt-admin", "redoubt journal list").await.unwrap();
+        let journals = self.west.kubelet.exec("redoubt-west-admin", "redoubt journal list").await.unwrap();
         assert!(journals.contains("operator") && !journals.contains("orders"), "{journals}");
         assert_eq!(self.load_base("cache").await.connect().await.get("count").await, Ok(6));
     }

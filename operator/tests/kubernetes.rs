@@ -39,7 +39,11 @@ async fn enter() -> Option<PathBuf> {
 /// A command that sees the test's clusters, and no setting or credential of the caller.
 fn command(dir: &Path, program: &str) -> Command {
     let exe = env::current_exe().unwrap();
-    let in_target = || exe.ancestors().map(|dir| dir.join("tools/kubernetes/bin")).find(|bin| bin.exists());
+    let in_target = || {
+        exe.ancestors()
+            .map(|dir| dir.join("tools/kubernetes/bin"))
+            .find(|bin| bin.exists())
+    };
     let kubernetes = env::var_os("KUBE_BIN").map(PathBuf::from).or_else(in_target);
     let kubernetes = kubernetes.expect("run operator/tests/fetch-kubernetes TARGET/tools/kubernetes/bin");
     let mut path = vec![Path::new(REPOSITORY).join(kubernetes), binary("")];
@@ -63,7 +67,10 @@ async fn shell(dir: &Path, script: &str) -> String {
 
 /// A command's output, or its errors if it fails.
 async fn output(command: &mut Command) -> Result<String, String> {
-    let ended = tokio::time::timeout(PATIENCE, command.output()).await.unwrap().unwrap();
+    let ended = tokio::time::timeout(PATIENCE, command.output())
+        .await
+        .unwrap()
+        .unwrap();
     match ended.status.success() {
         true => Ok(String::from_utf8(ended.stdout).unwrap()),
         false => Err(String::from_utf8(ended.stderr).unwrap()),
@@ -94,7 +101,9 @@ async fn until<T: Debug>(what: &str, look: impl AsyncFn() -> T, condition: impl 
 }
 
 fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is not a string"))
+    value
+        .as_str()
+        .unwrap_or_else(|| panic!("{value} is not a string"))
 }
 
 fn each(value: &Value) -> impl Iterator<Item = &Value> {

@@ -33,7 +33,12 @@ pub(crate) fn describe(action: &Action) -> (&'static str, &str) {
     }
 }
 
-pub(crate) async fn perform(site: &KubernetesSite, api: Api, token: Token, action: &Action) -> Result<(), Error> {
+pub(crate) async fn perform(
+    site: &KubernetesSite,
+    api: Api,
+    token: Token,
+    action: &Action,
+) -> Result<(), Error> {
     let (_, name) = describe(action);
     check_name(name).map_err(Error::Refused)?;
     if let Action::Remove { .. } = action {
@@ -58,7 +63,11 @@ pub(crate) async fn perform(site: &KubernetesSite, api: Api, token: Token, actio
     set_finalizer(&mut resource, true);
     api.replace(ObjectKind::Workload, &resource).await?;
     match action {
-        Action::Restart { container, incarnation, .. } => {
+        Action::Restart {
+            container,
+            incarnation,
+            ..
+        } => {
             let pod = spec.pod_of(container);
             let pod = pod.ok_or_else(|| Error::Refused(format!("{name} has no container {container}")))?;
             restart(&api, name, &pod, incarnation, &template).await
@@ -68,17 +77,28 @@ pub(crate) async fn perform(site: &KubernetesSite, api: Api, token: Token, actio
     }
 }
 
-async fn restart(api: &Api, workload: &str, pod: &str, incarnation: &str, template: &Value) -> Result<(), Error> {
+async fn restart(
+    api: &Api,
+    workload: &str,
+    pod: &str,
+    incarnation: &str,
+    template: &Value,
+) -> Result<(), Error> {
     let pod = api.get(ObjectKind::Pod, pod).await?;
     let Some(pod) = pod.filter(|pod| report::incarnation(pod) == incarnation && !is_deleted(pod)) else {
         return Ok(());
     };
     // The new Pod comes from the template that Kubernetes has seen. An older one would need a second restart.
-    let set = api.get(ObjectKind::StatefulSet, workload).await?.unwrap_or_default();
+    let set = api
+        .get(ObjectKind::StatefulSet, workload)
+        .await?
+        .unwrap_or_default();
     if pod::revision(&set["spec"]["template"]) != pod::revision(template)
         || set["status"]["observedGeneration"] != set["metadata"]["generation"]
     {
-        return Err(Error::Unavailable(format!("the StatefulSet {workload} is not up to date yet")));
+        return Err(Error::Unavailable(format!(
+            "the StatefulSet {workload} is not up to date yet"
+        )));
     }
     api.delete(ObjectKind::Pod, &pod).await
 }
@@ -100,10 +120,16 @@ async fn remove(site: &KubernetesSite, api: &Api, token: Token, name: &str) -> R
 /// The ConfigMap, and what it holds.
 async fn removals(api: &Api) -> Result<(Value, Removals), Error> {
     let Some(map) = api.get(ObjectKind::ConfigMap, REMOVALS).await? else {
-        return Err(Error::Refused(format!("the ConfigMap {REMOVALS} is missing: apply rbac.yaml in this namespace")));
+        return Err(Error::Refused(format!(
+            "the ConfigMap {REMOVALS} is missing: apply rbac.yaml in this namespace"
+        )));
     };
-    let removals = map["data"][REMOVALS_KEY].as_str().map(serde_json::from_str).transpose();
-    let removals = removals.map_err(|error| Error::Refused(format!("read the ConfigMap {REMOVALS}: {error}")))?;
+    let removals = map["data"][REMOVALS_KEY]
+        .as_str()
+        .map(serde_json::from_str)
+        .transpose();
+    let removals =
+        removals.map_err(|error| Error::Refused(format!("read the ConfigMap {REMOVALS}: {error}")))?;
     Ok((map, removals.unwrap_or_default()))
 }
 

@@ -65,7 +65,11 @@ impl From<kube::Error> for Error {
             }
             return Error::Unavailable(format!("reach the API server: {cause}"));
         };
-        let message = format!("the API server answers {}: {}", status.code, status.message.trim());
+        let message = format!(
+            "the API server answers {}: {}",
+            status.code,
+            status.message.trim()
+        );
         match status.code {
             409 => Error::Conflict(message),
             400 | 403 | 413 | 422 => Error::Refused(message),
@@ -114,7 +118,9 @@ impl Api {
         let mut list: Value = self.0.request(request).await?;
         match list.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => Ok(items),
-            _ => Err(Error::Unavailable("the API server's answer is not a list".to_owned())),
+            _ => Err(Error::Unavailable(
+                "the API server's answer is not a list".to_owned(),
+            )),
         }
     }
 
@@ -125,21 +131,27 @@ impl Api {
 
     /// Writes an object back, unless it has changed since it was read.
     pub(crate) async fn replace(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
-        let request = self.path(kind).replace(name_of(object), &as_manager(), object.to_string().into())?;
+        let request = self
+            .path(kind)
+            .replace(name_of(object), &as_manager(), object.to_string().into())?;
         replaced(object, self.0.request(request).await)
     }
 
     /// As [`Api::replace`], for the status.
     pub(crate) async fn replace_status(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
         let body = object.to_string().into();
-        let request = self.path(kind).replace_subresource("status", name_of(object), &as_manager(), body)?;
+        let request = self
+            .path(kind)
+            .replace_subresource("status", name_of(object), &as_manager(), body)?;
         replaced(object, self.0.request(request).await)
     }
 
     /// Server-side apply. It takes back the fields that others have changed. A resource version in `object` is a precondition.
     pub(crate) async fn apply(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
         let params = PatchParams::apply(MANAGER).force();
-        let request = self.path(kind).patch(name_of(object), &params, &Patch::Apply(object))?;
+        let request = self
+            .path(kind)
+            .patch(name_of(object), &params, &Patch::Apply(object))?;
         self.0.request_text(request).await?;
         Ok(())
     }
@@ -159,20 +171,30 @@ impl Api {
     }
 
     fn path(&self, kind: ObjectKind) -> Request {
-        Request::new(DynamicObject::url_path(&kind.resource(), Some(self.0.default_namespace())))
+        Request::new(DynamicObject::url_path(
+            &kind.resource(),
+            Some(self.0.default_namespace()),
+        ))
     }
 }
 
 async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
     // `Config::infer` would use whichever cluster the user's own kubeconfig selects.
     let mut config = match (site.kubeconfig, site.context) {
-        (None, None) => Config::incluster().map_err(|error| format!("outside a Pod, set `kubeconfig`: {error}"))?,
+        (None, None) => {
+            Config::incluster().map_err(|error| format!("outside a Pod, set `kubeconfig`: {error}"))?
+        }
         (None, Some(_)) => return Err("`context` needs `kubeconfig`".into()),
         (Some(path), context) => {
-            let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
+            let options = KubeConfigOptions {
+                context,
+                ..KubeConfigOptions::default()
+            };
             let file = Kubeconfig::read_from(&path).map_err(|error| match error {
                 // The parser's message quotes the file, which holds secrets.
-                kube::config::KubeconfigError::Parse(_) => format!("{} is not a valid kubeconfig", path.display()),
+                kube::config::KubeconfigError::Parse(_) => {
+                    format!("{} is not a valid kubeconfig", path.display())
+                }
                 other => other.to_string(),
             })?;
             Config::from_custom_kubeconfig(file, &options).await?
@@ -186,7 +208,10 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
 }
 
 fn as_manager() -> PostParams {
-    PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }
+    PostParams {
+        field_manager: Some(MANAGER.to_owned()),
+        ..PostParams::default()
+    }
 }
 
 fn found(answer: kube::Result<Value>) -> Result<Option<Value>, Error> {
@@ -197,7 +222,9 @@ fn found(answer: kube::Result<Value>) -> Result<Option<Value>, Error> {
 }
 
 fn replaced(object: &Value, answer: kube::Result<Value>) -> Result<(), Error> {
-    found(answer)?.map(drop).ok_or_else(|| Error::Conflict(format!("{} was deleted", name_of(object))))
+    found(answer)?
+        .map(drop)
+        .ok_or_else(|| Error::Conflict(format!("{} was deleted", name_of(object))))
 }
 
 /// A string, which Kubernetes omits if it is empty.

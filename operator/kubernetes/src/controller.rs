@@ -9,11 +9,11 @@ use crate::objects::WORKLOAD_LABEL;
 use crate::reconcile::reconcile;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, join3};
+use futures_util::stream::FuturesUnordered;
 use kube::ResourceExt;
 use kube::runtime::watcher::{self, Event};
 use redoubt_executor::{Command, Failure, Weight};
 use std::collections::{BTreeMap, BTreeSet};
-use futures_util::stream::FuturesUnordered;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -48,16 +48,22 @@ impl Backlog {
     }
 
     fn set(&self, workload: &str, has_changed: bool) {
-        self.0.send_if_modified(|all| all.insert(workload.to_owned(), has_changed) != Some(has_changed));
+        self.0
+            .send_if_modified(|all| all.insert(workload.to_owned(), has_changed) != Some(has_changed));
     }
 
     async fn wait_for_change(&self, workload: &str) {
         // `self` is the sender, so the channel stays open.
-        let _ = self.0.subscribe().wait_for(|all| all.get(workload) == Some(&true)).await;
+        let _ = self
+            .0
+            .subscribe()
+            .wait_for(|all| all.get(workload) == Some(&true))
+            .await;
     }
 
     fn finish(&self, workload: &str) {
-        self.0.send_modify(|all| all.retain(|name, has_changed| name != workload || *has_changed));
+        self.0
+            .send_modify(|all| all.retain(|name, has_changed| name != workload || *has_changed));
     }
 }
 
@@ -98,11 +104,17 @@ async fn settle(site: &KubernetesSite, name: String) -> String {
     loop {
         site.backlog.set(&name, false);
         let command = Command::new(Weight::Normal, &site.name, format!("reconcile {name}"));
-        let outcome = site.run(command.lasting(RECONCILE_TIME).once(), |api| reconcile(site, api, &name)).await;
+        let outcome = site
+            .run(command.lasting(RECONCILE_TIME).once(), |api| {
+                reconcile(site, api, &name)
+            })
+            .await;
         site.env.sleep(CHANGE_PAUSE).await;
         match outcome {
             Ok(()) => return name,
-            Err(Failure::Refused(why)) if pause == RETRY_PAUSE => warn!("{}: could not reconcile {name}: {why}", site.name),
+            Err(Failure::Refused(why)) if pause == RETRY_PAUSE => {
+                warn!("{}: could not reconcile {name}: {why}", site.name)
+            }
             // The executor logs the other failures.
             Err(_) => {}
         }
@@ -152,7 +164,9 @@ async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relist
     let subject = format!("{}: the watch of {}", site.name, kind.resource().plural);
     let mut events = pin!(watcher::watcher(api.watchable(kind), config));
     let mut failures = 0;
-    while failures < WATCH_FAILURES_MAX && let Some(event) = events.next().await {
+    while failures < WATCH_FAILURES_MAX
+        && let Some(event) = events.next().await
+    {
         match event {
             Ok(Event::Init | Event::InitApply(_)) => {}
             // A list does not show what was deleted before it, so any workload may need a repair.

@@ -21,7 +21,12 @@ pub(crate) enum Part {
 
 impl Part {
     /// The clients' Service comes first, so that trouble with another object never delays a failover.
-    pub(crate) const ALL: [Part; 4] = [Self::ClientService, Self::HeadlessService, Self::Budget, Self::StatefulSet];
+    pub(crate) const ALL: [Part; 4] = [
+        Self::ClientService,
+        Self::HeadlessService,
+        Self::Budget,
+        Self::StatefulSet,
+    ];
 
     pub(crate) fn kind(self) -> ObjectKind {
         match self {
@@ -39,14 +44,22 @@ impl Part {
     }
 
     /// What to apply over the `live` object.
-    pub(crate) fn wanted(self, config: &KubernetesConfig, resource: &Value, spec: &Spec, live: Option<&Value>) -> Result<Value, Error> {
+    pub(crate) fn wanted(
+        self,
+        config: &KubernetesConfig,
+        resource: &Value,
+        spec: &Spec,
+        live: Option<&Value>,
+    ) -> Result<Value, Error> {
         let workload = &spec.workload.name;
         let name = self.name(workload);
         let mut object = blank(self.kind(), &name);
         if let Some(live) = live {
             if !belongs_to(live, resource) {
                 let kind = self.kind().resource().kind;
-                return Err(Error::Refused(format!("the {kind} {name} exists and is not this instance's")));
+                return Err(Error::Refused(format!(
+                    "the {kind} {name} exists and is not this instance's"
+                )));
             }
             object["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
@@ -110,13 +123,16 @@ fn claim(config: &KubernetesConfig) -> Value {
 /// Whether a volume claim is that of a container beyond the workload's count.
 pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
     let ordinal = name_of(claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
-    ordinal.and_then(|n| n.parse::<u32>().ok()).is_some_and(|n| n >= spec.workload.containers)
+    ordinal
+        .and_then(|n| n.parse::<u32>().ok())
+        .is_some_and(|n| n >= spec.workload.containers)
 }
 
 /// Whether the operator made an object for this resource. One of the two marks is enough, so that the other can be repaired.
 pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
     object["metadata"]["labels"][WORKLOAD_LABEL] == name_of(resource)
-        || each(&object["metadata"]["ownerReferences"]).any(|owner| owner["uid"] == resource["metadata"]["uid"])
+        || each(&object["metadata"]["ownerReferences"])
+            .any(|owner| owner["uid"] == resource["metadata"]["uid"])
 }
 
 /// An object with nothing but its kind and name.

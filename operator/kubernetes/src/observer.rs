@@ -58,9 +58,17 @@ impl Observer {
 async fn read(site: &KubernetesSite, api: Api, last: Option<&Observation>) -> Result<Observation, Error> {
     let now = site.env.now();
     let resources = api.list(ObjectKind::Workload, "").await?;
-    let versions: Vec<_> = resources.iter().map(|resource| resource["metadata"]["resourceVersion"].clone()).collect();
-    if let Some(last) = last.filter(|last| last.versions == versions && now.since(last.pods_asked) < PODS_AGE_MAX) {
-        return Ok(Observation { resources_asked: now, ..last.clone() });
+    let versions: Vec<_> = resources
+        .iter()
+        .map(|resource| resource["metadata"]["resourceVersion"].clone())
+        .collect();
+    if let Some(last) =
+        last.filter(|last| last.versions == versions && now.since(last.pods_asked) < PODS_AGE_MAX)
+    {
+        return Ok(Observation {
+            resources_asked: now,
+            ..last.clone()
+        });
     }
     let pods = api.list(ObjectKind::Pod, WORKLOAD_LABEL).await?;
     let mut workloads = Vec::new();
@@ -69,5 +77,10 @@ async fn read(site: &KubernetesSite, api: Api, last: Option<&Observation>) -> Re
             workloads.push(report::deployed(&site.config, resource, &spec, &pods));
         }
     }
-    Ok(Observation { resources_asked: now, pods_asked: now, versions, workloads })
+    Ok(Observation {
+        resources_asked: now,
+        pods_asked: now,
+        versions,
+        workloads,
+    })
 }

@@ -34,7 +34,12 @@ pub(crate) fn revision(pod_or_template: &Value) -> &str {
 }
 
 pub(crate) fn template(config: &KubernetesConfig, spec: &Spec) -> Result<Value, Error> {
-    let pod = Pod { config, spec, server: spec.server()? };
+    let pod = Pod {
+        config,
+        spec,
+        server: spec.server()?,
+    };
+    pod.server.check_config().map_err(Error::Refused)?;
     let mut body = json!({
         "automountServiceAccountToken": false,
         // The variables of a Service named `redoubt-...` could pass for settings.
@@ -85,7 +90,13 @@ struct Ports {
 impl Ports {
     fn beginning_at(first: u16) -> Ports {
         let [proxy, server, replay, metrics, peer] = [0, 1, 2, 3, 4].map(|n| u32::from(first) + n);
-        Ports { proxy, server, replay, metrics, peer }
+        Ports {
+            proxy,
+            server,
+            replay,
+            metrics,
+            peer,
+        }
     }
 }
 
@@ -151,7 +162,13 @@ impl Pod<'_> {
     }
 
     /// The container of `redoubt-NAME`, with the operator's flags and the user's settings.
-    fn program(&self, name: &str, needs: &Requirements, mut flags: Vec<(&str, String)>, settings: &Settings) -> Result<Value, Error> {
+    fn program(
+        &self,
+        name: &str,
+        needs: &Requirements,
+        mut flags: Vec<(&str, String)>,
+        settings: &Settings,
+    ) -> Result<Value, Error> {
         flags.extend([
             ("name", format!("{}-$(ORDINAL)", self.spec.site)),
             ("journal", self.spec.workload.name.clone()),
@@ -167,21 +184,29 @@ impl Pod<'_> {
             ]);
         }
         if let Some((key, _)) = flags.iter().find(|(key, _)| settings.contains_key(*key)) {
-            return Err(Error::Refused(format!("the operator sets the {name}'s `{key}` itself")));
+            return Err(Error::Refused(format!(
+                "the operator sets the {name}'s `{key}` itself"
+            )));
         }
         let mut command = vec![format!("redoubt-{name}")];
         command.extend(flags.iter().map(|(key, value)| format!("--{key}={value}")));
-        command.extend(settings.iter().filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
-            // Of the flags that a description can use, only this one takes no value.
-            ("proxy-protocol", "true") => Some(format!("--{key}")),
-            ("proxy-protocol", "false") => None,
-            _ => Some(literal(&format!("--{key}={value}"))),
-        }));
+        command.extend(
+            settings
+                .iter()
+                .filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
+                    // Of the flags that a description can use, only this one takes no value.
+                    ("proxy-protocol", "true") => Some(format!("--{key}")),
+                    ("proxy-protocol", "false") => None,
+                    _ => Some(literal(&format!("--{key}={value}"))),
+                }),
+        );
         let mut container = self.container(name, &command, needs, mounts);
-        let variable = |name, path| json!({
-            "name": name,
-            "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } },
-        });
+        let variable = |name, path| {
+            json!({
+                "name": name,
+                "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } },
+            })
+        };
         container["env"] = json!([
             variable("POD", "metadata.name"),
             variable("POD_IP", "status.podIP"),
@@ -213,14 +238,14 @@ impl Pod<'_> {
         server
     }
 
-    /// The server's container. The operator's `lines` come after the user's, and so override them.
+    /// The server's container. The last line wins, so the user's lines can change the one default before them.
     fn stock_server(&self, lines: &[&str]) -> Value {
         let command: Vec<_> = ["sh", "-ec", START_SERVER, self.server_command(), &password_file()]
             .into_iter()
             .chain(["repl-diskless-sync-delay 0"])
             .chain(self.server.config.iter().map(String::as_str))
             .chain(lines.iter().copied())
-            .chain([format!("dir {DATA_DIR}").as_str(), "daemonize no"])
+            .chain([format!("dir {DATA_DIR}").as_str()])
             .map(literal)
             .collect();
         let mounts = vec![json!({ "name": "run", "mountPath": "/run/redoubt" })];
@@ -231,7 +256,13 @@ impl Pod<'_> {
         server
     }
 
-    fn container(&self, name: &str, command: &[String], needs: &Requirements, mut mounts: Vec<Value>) -> Value {
+    fn container(
+        &self,
+        name: &str,
+        command: &[String],
+        needs: &Requirements,
+        mut mounts: Vec<Value>,
+    ) -> Value {
         mounts.push(json!({ "name": DATA_VOLUME, "mountPath": DATA_DIR, "subPath": name }));
         if self.server.secret.is_some() {
             mounts.push(json!({ "name": "secret", "mountPath": SECRET_DIR, "readOnly": true }));
@@ -253,12 +284,23 @@ impl Pod<'_> {
     fn volumes(&self) -> Vec<Value> {
         // A Pod does not start while its Secret lacks a listed key. Without the list, a misspelt key would mean no password.
         let secret = |name: &str, secret: &str, keys: &[&str]| {
-            let items: Value = keys.iter().map(|key| json!({ "key": key, "path": key })).collect();
+            let items: Value = keys
+                .iter()
+                .map(|key| json!({ "key": key, "path": key }))
+                .collect();
             json!({ "name": name, "secret": { "secretName": secret, "items": items, "defaultMode": 0o440 } })
         };
         let mut volumes = vec![json!({ "name": "run", "emptyDir": { "medium": "Memory" } })];
-        volumes.extend(self.server.secret.as_deref().map(|name| secret("secret", name, &["password"])));
-        volumes.extend(self.tls_secret().map(|name| secret("tls", name, &["ca.pem", "cert.pem", "key.pem"])));
+        volumes.extend(
+            self.server
+                .secret
+                .as_deref()
+                .map(|name| secret("secret", name, &["password"])),
+        );
+        volumes.extend(
+            self.tls_secret()
+                .map(|name| secret("tls", name, &["ca.pem", "cert.pem", "key.pem"])),
+        );
         volumes
     }
 
@@ -276,7 +318,10 @@ impl Pod<'_> {
     }
 
     fn tls_secret(&self) -> Option<&str> {
-        self.config.tls_secret.as_deref().filter(|_| !self.spec.is_plain())
+        self.config
+            .tls_secret
+            .as_deref()
+            .filter(|_| !self.spec.is_plain())
     }
 
     fn server_command(&self) -> &str {

@@ -60,7 +60,10 @@ impl Live {
 
     /// What a removal must delete next. Pods and claims wait until the StatefulSet is gone, which would create them again.
     fn remains(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
-        let parts = self.parts.iter().filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
+        let parts = self
+            .parts
+            .iter()
+            .filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
         let mut remains: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
         if remains.is_empty() {
             remains.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));
@@ -70,7 +73,13 @@ impl Live {
     }
 }
 
-async fn apply_all(site: &KubernetesSite, api: &Api, resource: &Value, spec: &Spec, live: &Live) -> Result<(), Error> {
+async fn apply_all(
+    site: &KubernetesSite,
+    api: &Api,
+    resource: &Value,
+    spec: &Spec,
+    live: &Live,
+) -> Result<(), Error> {
     for (part, live) in &live.parts {
         let wanted = part.wanted(&site.config, resource, spec, live.as_ref())?;
         api.apply(part.kind(), &wanted).await?;

@@ -17,8 +17,13 @@ pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec,
             name,
             incarnation: pod.map(incarnation).unwrap_or_default(),
             address: pod.and_then(address),
-            status: pod.map_or_else(|| Status::Pending(problem.unwrap_or("its Pod does not exist yet").to_owned()), state),
-            outdated: pod.zip(template.as_ref()).is_some_and(|(pod, template)| pod::revision(pod) != pod::revision(template)),
+            status: pod.map_or_else(
+                || Status::Pending(problem.unwrap_or("its Pod does not exist yet").to_owned()),
+                state,
+            ),
+            outdated: pod
+                .zip(template.as_ref())
+                .is_some_and(|(pod, template)| pod::revision(pod) != pod::revision(template)),
             has_data: false,
         }
     };
@@ -31,7 +36,13 @@ pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec,
 }
 
 /// The resource's status. It changes whenever [`deployed`] does, so an observer can tell when to read the Pods.
-pub(crate) fn status(config: &KubernetesConfig, resource: &Value, spec: &Spec, pods: &[Value], problem: Option<&Error>) -> Value {
+pub(crate) fn status(
+    config: &KubernetesConfig,
+    resource: &Value,
+    spec: &Spec,
+    pods: &[Value],
+    problem: Option<&Error>,
+) -> Value {
     let containers = deployed(config, resource, spec, pods).containers;
     let is_ready = |pod: &&Value| !is_deleted(pod) && condition(pod, "Ready")["status"] == "True";
     let ready = pods.iter().filter(is_ready).count();
@@ -74,14 +85,23 @@ pub(crate) fn status(config: &KubernetesConfig, resource: &Value, spec: &Spec, p
 
 /// The Pod's UID, and how often the kubelet has restarted all of its processes.
 pub(crate) fn incarnation(pod: &Value) -> String {
-    let restarts = processes(pod).filter_map(|process| process["restartCount"].as_u64()).min();
-    format!("{}.{}", text(&pod["metadata"]["uid"]), restarts.unwrap_or_default())
+    let restarts = processes(pod)
+        .filter_map(|process| process["restartCount"].as_u64())
+        .min();
+    format!(
+        "{}.{}",
+        text(&pod["metadata"]["uid"]),
+        restarts.unwrap_or_default()
+    )
 }
 
 /// The port is the Pod's own, since an outdated Pod may not have the description's. A Pod that has ended still shows its IP, which
 /// another Pod may have by now.
 fn address(pod: &Value) -> Option<String> {
-    let ip = text(&pod["status"]["podIP"]).parse().ok().filter(|_| !has_ended(pod))?;
+    let ip = text(&pod["status"]["podIP"])
+        .parse()
+        .ok()
+        .filter(|_| !has_ended(pod))?;
     let mut ports = each(&pod["spec"]["containers"]).flat_map(|container| each(&container["ports"]));
     let port = ports.find(|port| port["name"] == "redis")?["containerPort"].as_u64()?;
     Some(SocketAddr::new(ip, port.try_into().ok()?).to_string())
@@ -105,8 +125,15 @@ fn state(pod: &Value) -> Status {
     let name = text(&process["name"]);
     let ends = ["state", "lastState"].map(|key| &process[key]["terminated"]);
     match ends.into_iter().find(|end| !end.is_null()) {
-        Some(end) => Status::Ended(format!("the {name} exited with {}: {}", end["exitCode"], text(&end["reason"]))),
-        None => Status::Pending(format!("the {name} waits: {}", text(&process["state"]["waiting"]["reason"]))),
+        Some(end) => Status::Ended(format!(
+            "the {name} exited with {}: {}",
+            end["exitCode"],
+            text(&end["reason"])
+        )),
+        None => Status::Pending(format!(
+            "the {name} waits: {}",
+            text(&process["state"]["waiting"]["reason"])
+        )),
     }
 }
 
@@ -122,5 +149,7 @@ fn processes(pod: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn condition<'a>(pod: &'a Value, name: &str) -> &'a Value {
-    each(&pod["status"]["conditions"]).find(|condition| condition["type"] == name).unwrap_or(&Value::Null)
+    each(&pod["status"]["conditions"])
+        .find(|condition| condition["type"] == name)
+        .unwrap_or(&Value::Null)
 }

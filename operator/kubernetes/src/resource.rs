@@ -37,7 +37,12 @@ impl Spec {
     }
 
     /// The spec after an action.
-    pub(crate) fn after(before: Option<Spec>, site: &str, token: Token, action: &Action) -> Result<Spec, Error> {
+    pub(crate) fn after(
+        before: Option<Spec>,
+        site: &str,
+        token: Token,
+        action: &Action,
+    ) -> Result<Spec, Error> {
         let mut spec = match (before, action) {
             (Some(spec), _) => spec,
             (None, Action::Apply(workload)) => Spec {
@@ -83,7 +88,9 @@ impl Spec {
 
     /// The name of a container's Pod, if the container is on this site.
     pub(crate) fn pod_of(&self, container: &str) -> Option<String> {
-        self.containers().find(|(name, _)| name == container).map(|(_, pod)| pod)
+        self.containers()
+            .find(|(name, _)| name == container)
+            .map(|(_, pod)| pod)
     }
 }
 
@@ -97,7 +104,13 @@ pub(crate) struct Removals {
 impl Removals {
     pub(crate) fn check(&self, workload: &str, token: Token) -> Result<(), Error> {
         let task = self.tasks.get(workload).copied().unwrap_or_default();
-        check_token(token, Token { epoch: self.epoch, task })
+        check_token(
+            token,
+            Token {
+                epoch: self.epoch,
+                task,
+            },
+        )
     }
 
     pub(crate) fn record(&mut self, workload: &str, token: Token) -> Result<(), Error> {

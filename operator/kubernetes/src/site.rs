@@ -38,7 +38,11 @@ impl KubernetesSite {
     }
 
     /// Runs `work` as one command. A failure drops the client, so the next try reads the credentials again.
-    pub(crate) async fn run<T, A>(&self, command: Command, work: impl Fn(Api) -> A + Sync) -> Result<T, Failure>
+    pub(crate) async fn run<T, A>(
+        &self,
+        command: Command,
+        work: impl Fn(Api) -> A + Sync,
+    ) -> Result<T, Failure>
     where
         T: Send,
         A: Future<Output = Result<T, Error>> + Send,
@@ -66,11 +70,18 @@ impl Site for KubernetesSite {
         Box::pin(self.observer.observe(self))
     }
 
-    fn perform<'a>(&'a self, token: Token, weight: Weight, action: &'a Action) -> BoxFuture<'a, Result<(), Failure>> {
+    fn perform<'a>(
+        &'a self,
+        token: Token,
+        weight: Weight,
+        action: &'a Action,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             let (verb, workload) = actions::describe(action);
             let command = Command::new(weight, &self.name, format!("{verb} {workload}"));
-            let outcome = self.run(command, |api| actions::perform(self, api, token, action)).await;
+            let outcome = self
+                .run(command, |api| actions::perform(self, api, token, action))
+                .await;
             // An action that failed may have taken effect too.
             self.observer.invalidate();
             outcome.inspect(|()| self.backlog.add(workload))

@@ -34,13 +34,31 @@ fn design_1_a_pods_status_gives_its_containers_state() {
     let none = json!({});
     let rows = [
         (json!({}), pending("its Pod is starting")),
-        (json!({ "conditions": [{ "type": "PodScheduled", "message": "no node fits" }] }), pending("no node fits")),
-        (with("server", &waiting("ErrImagePull"), &none), pending("the server waits: ErrImagePull")),
-        (with("server", &json!({ "running": {} }), &killed), Status::Running),
+        (
+            json!({ "conditions": [{ "type": "PodScheduled", "message": "no node fits" }] }),
+            pending("no node fits"),
+        ),
+        (
+            with("server", &waiting("ErrImagePull"), &none),
+            pending("the server waits: ErrImagePull"),
+        ),
+        (
+            with("server", &json!({ "running": {} }), &killed),
+            Status::Running,
+        ),
         (with("mesh-init", &killed, &none), Status::Running),
-        (with("server", &killed, &none), ended("the server exited with 137: OOMKilled")),
-        (with("replay", &waiting("CrashLoopBackOff"), &killed), ended("the replay exited with 137: OOMKilled")),
-        (json!({ "phase": "Failed", "reason": "Evicted" }), ended("its Pod has ended: Evicted")),
+        (
+            with("server", &killed, &none),
+            ended("the server exited with 137: OOMKilled"),
+        ),
+        (
+            with("replay", &waiting("CrashLoopBackOff"), &killed),
+            ended("the replay exited with 137: OOMKilled"),
+        ),
+        (
+            json!({ "phase": "Failed", "reason": "Evicted" }),
+            ended("its Pod has ended: Evicted"),
+        ),
     ];
     let spec = spec("cell", json!({ "server": server() }));
     for (status, expected) in rows {
@@ -59,11 +77,18 @@ fn design_1_only_a_change_that_a_pod_can_see_outdates_it() {
         ("config", json!(["maxmemory 1gb"]), [true, true]),
         ("secret", json!("orders"), [true, true]),
         ("endpoints", json!(["b:7100"]), [false, true]),
-        ("addresses", json!([{ "ip": "10.0.0.1", "prefix": 24 }]), [false, false]),
+        (
+            "addresses",
+            json!([{ "ip": "10.0.0.1", "prefix": 24 }]),
+            [false, false],
+        ),
     ];
     let revisions = |server: Value| {
-        [spec("plain", server.clone()), spec("cell", json!({ "server": server }))]
-            .map(|spec| pod::revision(&pod::template(&config(), &spec).unwrap()).to_owned())
+        [
+            spec("plain", server.clone()),
+            spec("cell", json!({ "server": server })),
+        ]
+        .map(|spec| pod::revision(&pod::template(&config(), &spec).unwrap()).to_owned())
     };
     for (field, value, expected) in rows {
         let mut changed = server();
@@ -76,15 +101,29 @@ fn design_1_only_a_change_that_a_pod_can_see_outdates_it() {
 #[test]
 fn design_1_a_plain_service_selects_the_master_or_nothing() {
     for (route, pod) in [("", ""), ("east-1", "orders-1"), ("west-1", ""), ("east-2", "")] {
-        let spec = Spec { route: route.to_owned(), ..spec("plain", server()) };
-        let service = Part::ClientService.wanted(&config(), &json!({}), &spec, None).unwrap();
-        assert_eq!(service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], pod, "{route}");
+        let spec = Spec {
+            route: route.to_owned(),
+            ..spec("plain", server())
+        };
+        let service = Part::ClientService
+            .wanted(&config(), &json!({}), &spec, None)
+            .unwrap();
+        assert_eq!(
+            service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], pod,
+            "{route}"
+        );
     }
 }
 
 #[test]
 fn design_1_only_the_claims_beyond_the_count_are_deleted() {
-    let rows = [("data-orders-1", false), ("data-orders-2", true), ("data-orders-10", true), ("data-orders-2-0", false), ("copy-2", false)];
+    let rows = [
+        ("data-orders-1", false),
+        ("data-orders-2", true),
+        ("data-orders-10", true),
+        ("data-orders-2-0", false),
+        ("copy-2", false),
+    ];
     for (name, expected) in rows {
         let claim = json!({ "metadata": { "name": name } });
         assert_eq!(is_surplus(&claim, &spec("plain", server())), expected, "{name}");
@@ -97,9 +136,19 @@ fn design_1_a_removal_outdates_earlier_tokens() {
     removals.record("carts", Token { epoch: 1, task: 3 }).unwrap();
     removals.record("orders", Token { epoch: 2, task: 7 }).unwrap();
     assert_eq!(json!(removals), json!({ "epoch": 2, "tasks": { "orders": 7 } }));
-    let rows = [("orders", 2, 6, false), ("orders", 2, 7, true), ("orders", 3, 1, true), ("carts", 1, 2, false), ("carts", 2, 6, true)];
+    let rows = [
+        ("orders", 2, 6, false),
+        ("orders", 2, 7, true),
+        ("orders", 3, 1, true),
+        ("carts", 1, 2, false),
+        ("carts", 2, 6, true),
+    ];
     for (name, epoch, task, is_accepted) in rows {
         let token = Token { epoch, task };
-        assert_eq!(removals.check(name, token).is_ok(), is_accepted, "{name} {token:?}");
+        assert_eq!(
+            removals.check(name, token).is_ok(),
+            is_accepted,
+            "{name} {token:?}"
+        );
     }
 }

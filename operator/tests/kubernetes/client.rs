@@ -21,12 +21,21 @@ impl Client {
             .no_proxy()
             .timeout(crate::lab::PATIENCE)
             .tls_certs_only([reqwest::Certificate::from_pem(ca).unwrap()]);
-        Client { http: http.build().unwrap(), url, token: token.to_owned() }
+        Client {
+            http: http.build().unwrap(),
+            url,
+            token: token.to_owned(),
+        }
     }
 
     pub(super) async fn as_account(&self, account: &str) -> Answer<Client> {
-        let granted = self.post(&format!("serviceaccounts/{account}/token"), json!({})).await?;
-        Ok(Client { token: text(&granted["status"]["token"]).to_owned(), ..self.clone() })
+        let granted = self
+            .post(&format!("serviceaccounts/{account}/token"), json!({}))
+            .await?;
+        Ok(Client {
+            token: text(&granted["status"]["token"]).to_owned(),
+            ..self.clone()
+        })
     }
 
     pub(super) async fn get(&self, path: &str) -> Answer {
@@ -47,20 +56,42 @@ impl Client {
 
     /// Waits until an object exists and meets the condition.
     pub(super) async fn until(&self, what: &str, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        until(what, async || self.get(path).await, |seen| seen.as_ref().is_ok_and(&condition)).await.unwrap()
+        until(
+            what,
+            async || self.get(path).await,
+            |seen| seen.as_ref().is_ok_and(&condition),
+        )
+        .await
+        .unwrap()
     }
 
     pub(super) async fn until_gone(&self, path: &str) {
-        until(&format!("the end of {path}"), async || self.get(path).await, |seen| matches!(seen, Err((404, _)))).await.unwrap_err();
+        until(
+            &format!("the end of {path}"),
+            async || self.get(path).await,
+            |seen| matches!(seen, Err((404, _))),
+        )
+        .await
+        .unwrap_err();
     }
 
     /// The ready addresses of a Service, as the controller manager publishes them.
     pub(super) async fn endpoints(&self, service: &str) -> Answer<Vec<String>> {
-        let slices = self.get(&format!("endpointslices?labelSelector=kubernetes.io/service-name={service}")).await?;
+        let slices = self
+            .get(&format!(
+                "endpointslices?labelSelector=kubernetes.io/service-name={service}"
+            ))
+            .await?;
         let mut addresses = Vec::new();
         for slice in each(&slices["items"]) {
-            for endpoint in each(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] == true) {
-                addresses.push(format!("{}:{}", text(&endpoint["addresses"][0]), slice["ports"][0]["port"]));
+            for endpoint in
+                each(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] == true)
+            {
+                addresses.push(format!(
+                    "{}:{}",
+                    text(&endpoint["addresses"][0]),
+                    slice["ports"][0]["port"]
+                ));
             }
         }
         Ok(addresses)
@@ -69,13 +100,22 @@ impl Client {
     /// Waits for the end of a workload's resource, and checks that its objects went before it.
     pub(super) async fn assert_removed(&self, workload: &str) {
         self.until_gone(&format!("redoubtworkloads/{workload}")).await;
-        let has_none = |list: &Value| !each(&list["items"]).any(|item| text(&item["metadata"]["name"]).contains(workload));
-        for kind in ["statefulsets", "services", "poddisruptionbudgets", "pods", "persistentvolumeclaims"] {
+        let has_none = |list: &Value| {
+            !each(&list["items"]).any(|item| text(&item["metadata"]["name"]).contains(workload))
+        };
+        for kind in [
+            "statefulsets",
+            "services",
+            "poddisruptionbudgets",
+            "pods",
+            "persistentvolumeclaims",
+        ] {
             let list = self.get(kind).await.unwrap();
             assert!(has_none(&list), "{list}");
         }
         for kind in ["controllerrevisions", "endpointslices"] {
-            self.until(&format!("the collection of {kind}"), kind, has_none).await;
+            self.until(&format!("the collection of {kind}"), kind, has_none)
+                .await;
         }
     }
 
@@ -88,9 +128,17 @@ impl Client {
             "endpointslices" => Some("apis/discovery.k8s.io"),
             _ => Some("api"),
         };
-        let prefix = group.map(|group| format!("/{group}/v1/namespaces/redoubt/")).unwrap_or_default();
-        let format = if method == Method::PATCH { "merge-patch+json" } else { "json" };
-        let request = self.http.request(method, format!("{}{prefix}{path}", self.url))
+        let prefix = group
+            .map(|group| format!("/{group}/v1/namespaces/redoubt/"))
+            .unwrap_or_default();
+        let format = if method == Method::PATCH {
+            "merge-patch+json"
+        } else {
+            "json"
+        };
+        let request = self
+            .http
+            .request(method, format!("{}{prefix}{path}", self.url))
             .bearer_auth(&self.token)
             .header("content-type", format!("application/{format}"))
             .body(body.map(|body| body.to_string()).unwrap_or_default());

@@ -38,10 +38,31 @@ impl Cluster {
         let identity = rcgen::generate_simple_self_signed([ip.clone()]).unwrap();
         fs::write(dir.join("cert.pem"), identity.cert.pem()).unwrap();
         fs::write(dir.join("key.pem"), identity.signing_key.serialize_pem()).unwrap();
-        fs::write(dir.join("tokens.csv"), format!("{ADMIN_TOKEN},admin,admin,system:masters\n")).unwrap();
-        let admin = Client::new(format!("https://{ip}:{DIRECT_PORT}"), identity.cert.pem().as_bytes(), ADMIN_TOKEN);
-        let kubelet = Kubelet::start(Node { api: admin.clone(), dir: dir.clone(), cluster: name, number });
-        let mut cluster = Cluster { admin, kubelet, dir, name, ip: ip.clone(), processes: Vec::new(), gate: None };
+        fs::write(
+            dir.join("tokens.csv"),
+            format!("{ADMIN_TOKEN},admin,admin,system:masters\n"),
+        )
+        .unwrap();
+        let admin = Client::new(
+            format!("https://{ip}:{DIRECT_PORT}"),
+            identity.cert.pem().as_bytes(),
+            ADMIN_TOKEN,
+        );
+        let kubelet = Kubelet::start(Node {
+            api: admin.clone(),
+            dir: dir.clone(),
+            cluster: name,
+            number,
+        });
+        let mut cluster = Cluster {
+            admin,
+            kubelet,
+            dir,
+            name,
+            ip: ip.clone(),
+            processes: Vec::new(),
+            gate: None,
+        };
         cluster.write_kubeconfig("kubeconfig", ADMIN_TOKEN);
         // Its data is in memory, so that a busy disk can't stall it.
         cluster.run("etcd", &format!(
@@ -50,7 +71,11 @@ impl Cluster {
              --initial-cluster=default=http://{ip}:2380"
         ));
         cluster.start_control_plane().await;
-        cluster.admin.post("/api/v1/nodes", json!({ "metadata": { "name": name } })).await.unwrap();
+        cluster
+            .admin
+            .post("/api/v1/nodes", json!({ "metadata": { "name": name } }))
+            .await
+            .unwrap();
         cluster.open_gate().await;
         cluster
     }
@@ -64,7 +89,9 @@ impl Cluster {
              --service-cluster-ip-range=10.79.0.0/24 --endpoint-reconciler-type=none
              --enable-admission-plugins=OwnerReferencesPermissionEnforcement"
         ));
-        self.admin.until("the API server's start", "/readyz", |said| said == "ok").await;
+        self.admin
+            .until("the API server's start", "/readyz", |said| said == "ok")
+            .await;
         self.run("kube-controller-manager", &format!(
             "--kubeconfig=kubeconfig --master=https://{ip}:{DIRECT_PORT} --secure-port=0 --leader-elect=false --controllers={CONTROLLERS}"
         ));
@@ -103,6 +130,9 @@ impl Cluster {
 
     fn run(&mut self, program: &str, flags: &str) {
         let log = self.dir.join(format!("{program}.log"));
-        self.processes.push(spawn(command(&self.dir, program).args(flags.split_whitespace()), &log));
+        self.processes.push(spawn(
+            command(&self.dir, program).args(flags.split_whitespace()),
+            &log,
+        ));
     }
 }

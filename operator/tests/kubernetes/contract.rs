@@ -19,18 +19,36 @@ const EPOCH: u64 = 1_800_000_000_000;
 async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
     let Some(dir) = enter().await else { return };
     let cluster = Cluster::start(&dir, "east", 1).await;
-    shell(&dir, "kubectl create namespace redoubt
-        kubectl -n redoubt apply -f packaging/kubernetes/crd.yaml -f packaging/kubernetes/rbac.yaml").await;
+    shell(
+        &dir,
+        "kubectl create namespace redoubt
+        kubectl -n redoubt apply -f packaging/kubernetes/crd.yaml -f packaging/kubernetes/rbac.yaml",
+    )
+    .await;
     let secret = json!({ "metadata": { "name": "login" }, "stringData": { "password": PASSWORD } });
     cluster.admin.post("secrets", secret).await.unwrap();
     let account = cluster.admin.as_account("redoubt-operator").await.unwrap();
-    account.until("the definition and the rights", "redoubtworkloads", Value::is_object).await;
-    for path in ["secrets/login", "configmaps", "/api/v1/nodes", "/api/v1/namespaces/default/pods"] {
+    account
+        .until(
+            "the definition and the rights",
+            "redoubtworkloads",
+            Value::is_object,
+        )
+        .await;
+    for path in [
+        "secrets/login",
+        "configmaps",
+        "/api/v1/nodes",
+        "/api/v1/namespaces/default/pods",
+    ] {
         assert_eq!(account.get(path).await.unwrap_err().0, 403, "{path}");
     }
     cluster.write_kubeconfig("account", &account.token);
 
-    let mut test = Test { site: site(&cluster, "east", "1Gi"), cluster };
+    let mut test = Test {
+        site: site(&cluster, "east", "1Gi"),
+        cluster,
+    };
     test.the_highest_token_wins_a_race().await;
     test.wrong_actions_are_refused().await;
     test.the_schema_refuses_wrong_resources().await;
@@ -46,7 +64,12 @@ async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
     test.a_delayed_apply_does_not_undo_a_removal().await;
 
     test.cluster.close_gate().await;
-    let seen = until("a failed observation", async || test.site.observe().await, Result::is_err).await;
+    let seen = until(
+        "a failed observation",
+        async || test.site.observe().await,
+        Result::is_err,
+    )
+    .await;
     assert!(matches!(seen, Err(Failure::Transient(_))), "{seen:?}");
 }
 
@@ -67,7 +90,12 @@ fn site(cluster: &Cluster, name: &str, storage: &str) -> Arc<KubernetesSite> {
     });
     let env = Env::real();
     let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
-    Arc::new(KubernetesSite::new(&env, &executor, name, &from_value(config).unwrap()))
+    Arc::new(KubernetesSite::new(
+        &env,
+        &executor,
+        name,
+        &from_value(config).unwrap(),
+    ))
 }
 
 fn control(site: &Arc<KubernetesSite>) -> tokio::task::JoinHandle<()> {
@@ -88,8 +116,14 @@ fn remove(name: &str) -> Value {
 async fn ask(container: &Container, line: &str) -> redis::RedisResult<redis::Value> {
     let client = redis::Client::open(format!("redis://{}", container.address.as_ref().unwrap()))?;
     let mut connection = client.get_multiplexed_async_connection().await?;
-    redis::cmd("AUTH").arg(PASSWORD).exec_async(&mut connection).await?;
-    redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).query_async(&mut connection).await
+    redis::cmd("AUTH")
+        .arg(PASSWORD)
+        .exec_async(&mut connection)
+        .await?;
+    redis::Cmd::new()
+        .arg(Vec::from_iter(line.split(' ')))
+        .query_async(&mut connection)
+        .await
 }
 
 struct Test {
@@ -102,7 +136,13 @@ impl Test {
         assert_eq!(self.site.observe().await, Ok(Vec::new()));
         let racers = [3, 6, 1, 5, 2, 4].map(|task| self.perform(task, apply("cache", task, 6379)));
         for outcome in join_all(racers).await {
-            assert!(outcome.as_ref().err().is_none_or(|why| why.to_string().contains("outdated")), "{outcome:?}");
+            assert!(
+                outcome
+                    .as_ref()
+                    .err()
+                    .is_none_or(|why| why.to_string().contains("outdated")),
+                "{outcome:?}"
+            );
         }
         assert_eq!(self.containers().await.len(), 6);
         self.perform(10, apply("cache", 2, 6379)).await.unwrap();
@@ -111,16 +151,42 @@ impl Test {
     }
 
     async fn wrong_actions_are_refused(&self) {
-        let other = |name, kind: &str, body| json!({ "apply": { "name": name, "containers": 1, kind: body } });
+        let other =
+            |name, kind: &str, body| json!({ "apply": { "name": name, "containers": 1, kind: body } });
         let server = json!({ "port": 6379, "endpoints": [] });
         let rows = [
             (9, apply("cache", 1, 6379), "outdated"),
             (9, remove("cache"), "outdated"),
-            (9, json!({ "route": { "workload": "cache", "master": "east-0" } }), "outdated"),
+            (
+                9,
+                json!({ "route": { "workload": "cache", "master": "east-0" } }),
+                "outdated",
+            ),
             (11, json!({ "revive": { "workload": "new" } }), "no such workload"),
             (11, apply("New", 1, 6379), "not a valid name"),
-            (11, other("cache", "cell", json!({ "server": server })), "kind can't change"),
-            (11, other("new", "cell", json!({ "server": server, "proxy": { "name": "x" } })), "`name` itself"),
+            (
+                11,
+                other("cache", "cell", json!({ "server": server })),
+                "kind can't change",
+            ),
+            (
+                11,
+                other(
+                    "new",
+                    "cell",
+                    json!({ "server": server, "proxy": { "name": "x" } }),
+                ),
+                "`name` itself",
+            ),
+            (
+                11,
+                other(
+                    "new",
+                    "plain",
+                    json!({ "port": 1, "endpoints": [], "config": ["ReplicaOf no one"] }),
+                ),
+                "can't set replicaof",
+            ),
             (11, other("new", "node", json!({ "listen": "a:1" })), "Helm chart"),
         ];
         let before = self.site.observe().await;
@@ -128,8 +194,14 @@ impl Test {
             assert_refused(self.perform(task, action).await, reason);
         }
         let create = from_value(apply("new", 1, 6379)).unwrap();
-        assert_refused(self.site.perform(Token::NONE, Weight::Normal, &create).await, "lease");
-        assert_refused(site(&self.cluster, "west", "1Gi").observe().await.map(drop), "its own namespace");
+        assert_refused(
+            self.site.perform(Token::NONE, Weight::Normal, &create).await,
+            "lease",
+        );
+        assert_refused(
+            site(&self.cluster, "west", "1Gi").observe().await.map(drop),
+            "its own namespace",
+        );
         assert_eq!(self.site.observe().await, before);
     }
 
@@ -140,27 +212,52 @@ impl Test {
             (json!({ "replicas": 1 }), "unknown field"),
             (json!({ "name": "other" }), "the resource's name"),
             (json!({ "plain": { "port": null } }), "Required"),
-            (json!({ "plain": { "addresses": [{ "ip": "here", "prefix": 8 }] } }), "ipv4"),
+            (
+                json!({ "plain": { "addresses": [{ "ip": "here", "prefix": 8 }] } }),
+                "ipv4",
+            ),
             (json!({ "cell": cell }), "either cell or plain"),
             (json!({ "cell": cell, "plain": null }), "kind can't change"),
         ];
         for (workload, reason) in rows {
             let patch = json!({ "spec": { "workload": workload } });
-            let answer = self.cluster.admin.patch("redoubtworkloads/cache?fieldValidation=Strict", patch).await;
-            assert!(answer.as_ref().is_err_and(|(_, why)| why.contains(reason)), "{answer:?}");
+            let answer = self
+                .cluster
+                .admin
+                .patch("redoubtworkloads/cache?fieldValidation=Strict", patch)
+                .await;
+            assert!(
+                answer.as_ref().is_err_and(|(_, why)| why.contains(reason)),
+                "{answer:?}"
+            );
         }
     }
 
     async fn a_change_waits_for_one_restart(&self) {
         self.phase("cache", "Ready").await;
         let old = self.running("").await;
-        assert_eq!(ask(&old, "SET kept 1").await.unwrap_err().code(), Some("READONLY"));
-        assert!(ask(&old, "SELECT 3").await.unwrap_err().to_string().contains("out of range"));
+        assert_eq!(
+            ask(&old, "SET kept 1").await.unwrap_err().code(),
+            Some("READONLY")
+        );
+        assert!(
+            ask(&old, "SELECT 3")
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("out of range")
+        );
         ask(&old, "REPLICAOF NO ONE").await.unwrap();
         ask(&old, "SET kept 1").await.unwrap();
 
         self.perform(20, apply("cache", 2, 6380)).await.unwrap();
-        assert_eq!(self.containers().await[0], Container { outdated: true, ..old.clone() });
+        assert_eq!(
+            self.containers().await[0],
+            Container {
+                outdated: true,
+                ..old.clone()
+            }
+        );
         let restart = json!({ "restart": { "workload": "cache", "container": "east-0", "incarnation": old.incarnation } });
         self.perform(21, restart.clone()).await.unwrap();
         let new = self.running(&old.incarnation).await;
@@ -174,7 +271,10 @@ impl Test {
         ask(&new, "REPLICAOF NO ONE").await.unwrap();
         self.cluster.kubelet.kill("cache-0").await;
         let revived = self.running(&new.incarnation).await;
-        assert_eq!(ask(&revived, "DEL kept").await.unwrap_err().code(), Some("READONLY"));
+        assert_eq!(
+            ask(&revived, "DEL kept").await.unwrap_err().code(),
+            Some("READONLY")
+        );
         // Applying the same description again changes nothing.
         let set = self.cluster.admin.get("statefulsets/cache").await.unwrap();
         assert_eq!(set["metadata"]["generation"], 2);
@@ -185,10 +285,19 @@ impl Test {
         self.perform(30, apply("cache", 1, 6380)).await.unwrap();
         admin.until_gone("persistentvolumeclaims/data-cache-1").await;
         let old = self.running("").await;
-        admin.patch("statefulsets/cache", json!({ "spec": { "replicas": 0 } })).await.unwrap();
-        admin.until("the count's repair", "statefulsets/cache", |set| set["spec"]["replicas"] == 1).await;
+        admin
+            .patch("statefulsets/cache", json!({ "spec": { "replicas": 0 } }))
+            .await
+            .unwrap();
+        admin
+            .until("the count's repair", "statefulsets/cache", |set| {
+                set["spec"]["replicas"] == 1
+            })
+            .await;
         admin.delete("statefulsets/cache", json!({})).await.unwrap();
-        let set = admin.until("a new StatefulSet", "statefulsets/cache", Value::is_object).await;
+        let set = admin
+            .until("a new StatefulSet", "statefulsets/cache", Value::is_object)
+            .await;
         let is_new = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"];
         admin.until("its Pod", "pods/cache-0", is_new).await;
         let new = self.running(&old.incarnation).await;
@@ -200,7 +309,10 @@ impl Test {
         let service = self.cluster.admin.post("services", service).await.unwrap();
         self.perform(40, apply("shop", 1, 6379)).await.unwrap();
         let resource = self.phase("shop", "Failed").await;
-        assert!(text(&resource["status"]["problem"]).contains("the Service shop exists"), "{resource}");
+        assert!(
+            text(&resource["status"]["problem"]).contains("the Service shop exists"),
+            "{resource}"
+        );
         self.perform(41, remove("shop")).await.unwrap();
         self.cluster.admin.until_gone("redoubtworkloads/shop").await;
         assert_eq!(self.cluster.admin.get("services/shop").await, Ok(service));
@@ -226,12 +338,17 @@ impl Test {
         admin.assert_removed("cache").await;
 
         self.perform(52, apply("cache", 1, 6379)).await.unwrap();
-        assert_eq!(ask(&self.running("").await, "EXISTS kept").await.unwrap(), redis::Value::Int(0));
+        assert_eq!(
+            ask(&self.running("").await, "EXISTS kept").await.unwrap(),
+            redis::Value::Int(0)
+        );
     }
 
     async fn perform(&self, task: u64, action: Value) -> Result<(), Failure> {
         let action: Action = from_value(action).unwrap();
-        self.site.perform(Token { epoch: EPOCH, task }, Weight::Normal, &action).await
+        self.site
+            .perform(Token { epoch: EPOCH, task }, Weight::Normal, &action)
+            .await
     }
 
     async fn containers(&self) -> Vec<Container> {
@@ -249,12 +366,21 @@ impl Test {
     }
 
     async fn phase(&self, workload: &str, phase: &str) -> Value {
-        let (what, path) = (format!("the phase {phase}"), format!("redoubtworkloads/{workload}"));
-        self.cluster.admin.until(&what, &path, |resource| resource["status"]["phase"] == phase).await
+        let (what, path) = (
+            format!("the phase {phase}"),
+            format!("redoubtworkloads/{workload}"),
+        );
+        self.cluster
+            .admin
+            .until(&what, &path, |resource| resource["status"]["phase"] == phase)
+            .await
     }
 }
 
 #[track_caller]
 fn assert_refused(outcome: Result<(), Failure>, reason: &str) {
-    assert!(matches!(&outcome, Err(Failure::Refused(why)) if why.contains(reason)), "{outcome:?} instead of {reason:?}");
+    assert!(
+        matches!(&outcome, Err(Failure::Refused(why)) if why.contains(reason)),
+        "{outcome:?} instead of {reason:?}"
+    );
 }

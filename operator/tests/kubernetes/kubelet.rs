@@ -30,7 +30,11 @@ struct Pods {
 
 impl Kubelet {
     pub(super) fn start(node: Node) -> Kubelet {
-        let pods = Arc::new(Mutex::new(Pods { node, by_uid: BTreeMap::new(), last_host: 1 }));
+        let pods = Arc::new(Mutex::new(Pods {
+            node,
+            by_uid: BTreeMap::new(),
+            last_host: 1,
+        }));
         let kubelet = Kubelet(Arc::clone(&pods));
         tokio::spawn(async move {
             loop {
@@ -63,18 +67,26 @@ impl Kubelet {
 
     async fn pod(&self, name: &str) -> MappedMutexGuard<'_, Pod> {
         MutexGuard::map(self.0.lock().await, |pods| {
-            pods.by_uid.values_mut().find(|pod| pod.name.starts_with(name)).expect(name)
+            pods.by_uid
+                .values_mut()
+                .find(|pod| pod.name.starts_with(name))
+                .expect(name)
         })
     }
 }
 
 impl Pods {
     async fn sync(&mut self) {
-        let Ok(list) = self.node.api.get("pods").await else { return };
-        self.by_uid.retain(|uid, _| each(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
+        let Ok(list) = self.node.api.get("pods").await else {
+            return;
+        };
+        self.by_uid
+            .retain(|uid, _| each(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
         for object in each(&list["items"]) {
             // The next round tries again. Objects come and go, so a missing or changed one is no news.
-            if let Err((code, message)) = self.sync_pod(object).await && ![0, 404, 409].contains(&code) {
+            if let Err((code, message)) = self.sync_pod(object).await
+                && ![0, 404, 409].contains(&code)
+            {
                 eprintln!("kubelet: {message}");
             }
         }

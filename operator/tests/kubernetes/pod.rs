@@ -61,7 +61,10 @@ struct Container {
 impl Pod {
     pub(super) async fn start(node: &Node, object: &Value, host: u8) -> Answer<Pod> {
         let (name, spec) = (text(&object["metadata"]["name"]), &object["spec"]);
-        let (ip, link) = (format!("10.78.{}.{host}", node.number), format!("{}{host}", node.cluster));
+        let (ip, link) = (
+            format!("10.78.{}.{host}", node.number),
+            format!("{}{host}", node.cluster),
+        );
         let mut containers = Vec::new();
         for container in each(&spec["initContainers"]).chain(each(&spec["containers"])) {
             containers.push(Container {
@@ -80,7 +83,10 @@ impl Pod {
         );
         shell(&node.dir, &network).await;
         let service = spec["subdomain"].as_str().unwrap_or("none");
-        publish(&format!("{name}.{service}.redoubt.svc.{}.example", node.cluster), &ip);
+        publish(
+            &format!("{name}.{service}.redoubt.svc.{}.example", node.cluster),
+            &ip,
+        );
         let (readiness, is_ready) = watch::channel(false);
         tokio::spawn(keep_probing(ip.clone(), spec["containers"][0].clone(), readiness));
         Ok(Pod {
@@ -149,7 +155,9 @@ impl Pod {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        self.containers.iter().for_each(|container| container.signal(signal));
+        self.containers
+            .iter()
+            .for_each(|container| container.signal(signal));
     }
 
     pub(super) fn lose(&mut self) {
@@ -175,9 +183,12 @@ impl Container {
     fn start(&mut self, namespace: &str) {
         let expand = |part: &str| {
             let variables = self.variables.iter();
-            variables.fold(part.to_owned(), |part, (name, value)| part.replace(&format!("$({name})"), value))
+            variables.fold(part.to_owned(), |part, (name, value)| {
+                part.replace(&format!("$({name})"), value)
+            })
         };
-        let words = each(&self.spec["command"]).map(|word| Vec::from_iter(text(word).split("$$").map(expand)).join("$"));
+        let words = each(&self.spec["command"])
+            .map(|word| Vec::from_iter(text(word).split("$$").map(expand)).join("$"));
         self.child = Some(spawn(self.enter(namespace).args(words), &self.log));
     }
 
@@ -214,12 +225,20 @@ async fn script(node: &Node, pod: &Value, container: &Value) -> Answer<String> {
         let source = source.join(mount["subPath"].as_str().unwrap_or_default());
         let target = text(&mount["mountPath"]);
         let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
-        script += &format!("install -d -o {user} {source:?} .{target}; mount -o bind,{mode} {source:?} .{target}\n");
+        script += &format!(
+            "install -d -o {user} {source:?} .{target}; mount -o bind,{mode} {source:?} .{target}\n"
+        );
     }
-    Ok(script + &format!(r#"exec unshare --root=. --wd=/var/lib/redoubt --setgid={user} --setuid={user} "$@""#))
+    Ok(script
+        + &format!(r#"exec unshare --root=. --wd=/var/lib/redoubt --setgid={user} --setuid={user} "$@""#))
 }
 
-async fn variables(node: &Node, pod: &Value, container: &Value, ip: &str) -> Answer<BTreeMap<String, String>> {
+async fn variables(
+    node: &Node,
+    pod: &Value,
+    container: &Value,
+    ip: &str,
+) -> Answer<BTreeMap<String, String>> {
     let given = [
         ("PATH", "/programs:/usr/local/bin:/usr/bin"),
         ("TMPDIR", "/var/lib/redoubt"),
@@ -237,7 +256,11 @@ async fn variables(node: &Node, pod: &Value, container: &Value, ip: &str) -> Ans
             Some("metadata.name") => pod["metadata"]["name"].clone(),
             Some(label) => pod["metadata"]["labels"][label.split('\'').nth(1).unwrap()].clone(),
             None if key.is_null() => variable["value"].clone(),
-            None => node.api.get(&format!("configmaps/{}", text(&key["name"]))).await?["data"][text(&key["key"])].take(),
+            None => node
+                .api
+                .get(&format!("configmaps/{}", text(&key["name"])))
+                .await?["data"][text(&key["key"])]
+            .take(),
         };
         variables.insert(text(&variable["name"]).to_owned(), text(&value).to_owned());
     }
@@ -248,9 +271,17 @@ async fn variables(node: &Node, pod: &Value, container: &Value, ip: &str) -> Ans
 fn publish(name: &str, ip: &str) {
     const IP_WIDTH: usize = 15;
     let hosts = fs::read_to_string(HOSTS).unwrap_or_default();
-    let start = hosts.find(&format!(" {name}\n")).map_or(hosts.len(), |at| at - IP_WIDTH);
-    let file = fs::File::options().create(true).write(true).truncate(false).open(HOSTS).unwrap();
-    file.write_all_at(format!("{ip:IP_WIDTH$} {name}\n").as_bytes(), start as u64).unwrap();
+    let start = hosts
+        .find(&format!(" {name}\n"))
+        .map_or(hosts.len(), |at| at - IP_WIDTH);
+    let file = fs::File::options()
+        .create(true)
+        .write(true)
+        .truncate(false)
+        .open(HOSTS)
+        .unwrap();
+    file.write_all_at(format!("{ip:IP_WIDTH$} {name}\n").as_bytes(), start as u64)
+        .unwrap();
 }
 
 async fn keep_probing(ip: String, container: Value, readiness: watch::Sender<bool>) {
@@ -263,11 +294,19 @@ async fn keep_probing(ip: String, container: Value, readiness: watch::Sender<boo
 
 async fn probe(ip: &str, container: &Value) -> std::io::Result<bool> {
     let probe = &container["readinessProbe"];
-    let Some(action) = probe.get("httpGet").or(probe.get("tcpSocket")) else { return Ok(true) };
-    let port = each(&container["ports"]).find(|port| port["name"] == action["port"]).unwrap();
+    let Some(action) = probe.get("httpGet").or(probe.get("tcpSocket")) else {
+        return Ok(true);
+    };
+    let port = each(&container["ports"])
+        .find(|port| port["name"] == action["port"])
+        .unwrap();
     let mut stream = TcpStream::connect(format!("{ip}:{}", port["containerPort"])).await?;
-    let Some(path) = action["path"].as_str() else { return Ok(true) };
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    let Some(path) = action["path"].as_str() else {
+        return Ok(true);
+    };
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     Ok(answer.split(' ').nth(1) == Some("200"))

@@ -22,7 +22,11 @@ impl Relay {
     pub(super) async fn between(from: &str, to: String) -> Relay {
         Relay::listen(from, move |mut near| {
             let to = to.clone();
-            async move { copy_bidirectional(&mut near, &mut connect(&to).await?).await.map(drop) }
+            async move {
+                copy_bidirectional(&mut near, &mut connect(&to).await?)
+                    .await
+                    .map(drop)
+            }
         })
         .await
     }

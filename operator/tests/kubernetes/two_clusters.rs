@@ -17,14 +17,24 @@ use std::time::Duration;
 const OPERATOR: &str = "redoubt-operator";
 const SHORT_WAITS: &str = "hung-after = '8s'\ndown-after = '3s'\nfailback-after = '2s'\n";
 /// The page's sections that have commands.
-const SECTIONS: [&str; 4] = ["Prepare the clusters", "Start the journal", "Use the instances", "Change the declaration"];
+const SECTIONS: [&str; 4] = [
+    "Prepare the clusters",
+    "Start the journal",
+    "Use the instances",
+    "Change the declaration",
+];
 
 #[tokio::test]
 async fn design_1_shown_3_instances_fail_over_between_two_kubernetes_clusters() {
     let Some(dir) = enter().await else { return };
     let (east, west) = tokio::join!(Cluster::start(&dir, "east", 1), Cluster::start(&dir, "west", 2));
     let page = fs::read_to_string(format!("{REPOSITORY}/docs/kubernetes.md")).unwrap();
-    let mut test = Test { dir, page, east, west };
+    let mut test = Test {
+        dir,
+        page,
+        east,
+        west,
+    };
     test.the_guide_starts_both_instances().await;
 
     let service = Relay::to_service(&test.west.admin, "orders").await;
@@ -37,10 +47,18 @@ async fn design_1_shown_3_instances_fail_over_between_two_kubernetes_clusters() 
     test.new_settings_replace_the_pods(&clients).await;
 
     let outcome = clients.stop().await;
-    println!("{} writes acknowledged; the longest outage was {:.1?}", outcome.acked_count(), outcome.outage);
-    outcome.assert_kept_by(&mut test.connect(&test.east, "orders").await).await;
+    println!(
+        "{} writes acknowledged; the longest outage was {:.1?}",
+        outcome.acked_count(),
+        outcome.outage
+    );
+    outcome
+        .assert_kept_by(&mut test.connect(&test.east, "orders").await)
+        .await;
     test.deletion_leaves_only_the_bases().await;
-    outcome.assert_kept_by(&mut test.load_base("orders").await.connect().await).await;
+    outcome
+        .assert_kept_by(&mut test.load_base("orders").await.connect().await)
+        .await;
     let log = test.operator_log().await;
     assert!(!log.contains("forbidden"), "{log}");
 }
@@ -54,18 +72,42 @@ struct Test {
 
 impl Test {
     async fn the_guide_starts_both_instances(&self) {
-        assert_eq!(SECTIONS.map(|heading| self.commands(heading)).concat(), blocks(&self.page, "sh"));
+        assert_eq!(
+            SECTIONS.map(|heading| self.commands(heading)).concat(),
+            blocks(&self.page, "sh")
+        );
         let declaration = SHORT_WAITS.to_owned() + &blocks(&self.page, "toml declaration");
         fs::write(self.dir.join("declaration.toml"), declaration).unwrap();
         self.follow("Prepare the clusters").await;
         self.follow("Start the journal").await;
-        self.west.admin.until("the first resource", "redoubtworkloads/orders", Value::is_object).await;
+        self.west
+            .admin
+            .until("the first resource", "redoubtworkloads/orders", Value::is_object)
+            .await;
         self.settled().await;
-        let without_ages = |table: &str| Vec::from_iter(table.lines().map(|row| row.rsplit_once(' ').unwrap().0.to_owned()));
+        let without_ages = |table: &str| {
+            Vec::from_iter(
+                table
+                    .lines()
+                    .map(|row| row.rsplit_once(' ').unwrap().0.to_owned()),
+            )
+        };
         let shown = without_ages(&blocks(&self.page, "text"));
-        until("the page's table", async || self.follow("Use the instances").await, |table| without_ages(table) == shown).await;
+        until(
+            "the page's table",
+            async || self.follow("Use the instances").await,
+            |table| without_ages(table) == shown,
+        )
+        .await;
         let protects = |budget: &Value| budget["status"]["currentHealthy"] == 1;
-        self.east.admin.until("a budget that covers the Pod", "poddisruptionbudgets/orders", protects).await;
+        self.east
+            .admin
+            .until(
+                "a budget that covers the Pod",
+                "poddisruptionbudgets/orders",
+                protects,
+            )
+            .await;
         self.count_in_cache(&self.east, 1).await;
     }
 
@@ -78,7 +120,12 @@ impl Test {
         let hung = uid(&self.east, "orders-0").await;
         self.east.kubelet.hang("orders-0").await;
         clients.progress(20, PATIENCE).await;
-        self.east.admin.until("the hung Pod's replacement", "pods/orders-0", |pod| pod["metadata"]["uid"] != hung).await;
+        self.east
+            .admin
+            .until("the hung Pod's replacement", "pods/orders-0", |pod| {
+                pod["metadata"]["uid"] != hung
+            })
+            .await;
         self.settled().await;
         self.assert_event("orders", "restart").await;
     }
@@ -89,14 +136,24 @@ impl Test {
         for pod in pods {
             self.east.kubelet.lose(pod).await;
         }
-        self.plan_until("masters in the west", |plan| has_masters(plan, "west-0")).await;
+        self.plan_until("masters in the west", |plan| has_masters(plan, "west-0"))
+            .await;
         clients.progress(20, PATIENCE).await;
-        let count: u32 = self.connect(&self.west, "cache").await.incr("count", 1).await.unwrap();
+        let count: u32 = self
+            .connect(&self.west, "cache")
+            .await
+            .incr("count", 1)
+            .await
+            .unwrap();
         assert_eq!(count, 3);
 
         // Kubernetes does this once a node is declared out of service.
         for pod in pods {
-            self.east.admin.delete(&format!("pods/{pod}"), json!({ "gracePeriodSeconds": 0 })).await.unwrap();
+            self.east
+                .admin
+                .delete(&format!("pods/{pod}"), json!({ "gracePeriodSeconds": 0 }))
+                .await
+                .unwrap();
         }
         self.settled().await;
         self.count_in_cache(&self.east, 4).await;
@@ -109,12 +166,21 @@ impl Test {
     async fn drift_is_repaired_across_broken_watches(&mut self) {
         self.east.close_gate().await;
         // Another manager takes over a field, so the operator's next apply conflicts.
-        let edit = json!({ "metadata": { "annotations": { "team": "data" } }, "spec": { "maxUnavailable": 5 } });
-        self.east.admin.patch("poddisruptionbudgets/orders?fieldManager=someone", edit).await.unwrap();
+        let edit =
+            json!({ "metadata": { "annotations": { "team": "data" } }, "spec": { "maxUnavailable": 5 } });
+        self.east
+            .admin
+            .patch("poddisruptionbudgets/orders?fieldManager=someone", edit)
+            .await
+            .unwrap();
         self.logged("east: the watch of poddisruptionbudgets broke").await;
         self.east.open_gate().await;
         let is_repaired = |budget: &Value| budget["spec"]["maxUnavailable"] == 1;
-        let budget = self.east.admin.until("the budget's repair", "poddisruptionbudgets/orders", is_repaired).await;
+        let budget = self
+            .east
+            .admin
+            .until("the budget's repair", "poddisruptionbudgets/orders", is_repaired)
+            .await;
         assert_eq!(budget["metadata"]["annotations"]["team"], "data");
     }
 
@@ -124,13 +190,31 @@ impl Test {
         let mut cache = self.connect(&self.east, "cache").await;
         // A new API server has no history, so no watch will ever report this deletion.
         self.east.close_gate().await;
-        self.east.admin.delete("services/orders", json!({})).await.unwrap();
+        self.east
+            .admin
+            .delete("services/orders", json!({}))
+            .await
+            .unwrap();
         self.east.kill_control_plane().await;
         let away = tokio::time::sleep(Duration::from_secs(setting("KUBE_AWAY_SECONDS", 5)));
 
-        self.west.admin.delete("poddisruptionbudgets/orders", json!({})).await.unwrap();
-        self.west.admin.until("a repair in the other cluster", "poddisruptionbudgets/orders", Value::is_object).await;
-        self.plan_until("a note on the east", |plan| json!(plan.notes).to_string().contains("API server")).await;
+        self.west
+            .admin
+            .delete("poddisruptionbudgets/orders", json!({}))
+            .await
+            .unwrap();
+        self.west
+            .admin
+            .until(
+                "a repair in the other cluster",
+                "poddisruptionbudgets/orders",
+                Value::is_object,
+            )
+            .await;
+        self.plan_until("a note on the east", |plan| {
+            json!(plan.notes).to_string().contains("API server")
+        })
+        .await;
         away.await;
         clients.progress(20, PATIENCE).await;
         assert_eq!(cache.incr("count", 1).await, Ok(5));
@@ -138,7 +222,10 @@ impl Test {
         self.east.start_control_plane().await;
         self.east.open_gate().await;
         self.logged("east: the watch of services has expired (410)").await;
-        self.east.admin.until("the Service's repair", "services/orders", Value::is_object).await;
+        self.east
+            .admin
+            .until("the Service's repair", "services/orders", Value::is_object)
+            .await;
         self.settled().await;
         assert_eq!(pods(&self.east).await, before);
         self.count_in_cache(&self.east, 6).await;
@@ -147,27 +234,52 @@ impl Test {
     async fn new_settings_replace_the_pods(&self, clients: &Tokens) {
         self.redeclare("peer-domain", "# peer-domain").await;
         for cluster in [&self.west, &self.east] {
-            let is_new = |pod: &Value| each(&pod["spec"]["containers"][0]["command"]).any(|word| word == "--advertise=$(POD_IP):6379");
-            cluster.admin.until("a Pod with the new settings", "pods/orders-0", is_new).await;
+            let is_new = |pod: &Value| {
+                each(&pod["spec"]["containers"][0]["command"])
+                    .any(|word| word == "--advertise=$(POD_IP):6379")
+            };
+            cluster
+                .admin
+                .until("a Pod with the new settings", "pods/orders-0", is_new)
+                .await;
         }
         self.settled().await;
         clients.progress(20, PATIENCE).await;
     }
 
     async fn deletion_leaves_only_the_bases(&self) {
-        self.redeclare("containers = 2", "containers = 2\ndelete = true").await;
+        self.redeclare("containers = 2", "containers = 2\ndelete = true")
+            .await;
         for cluster in [&self.east, &self.west] {
             cluster.admin.assert_removed("orders").await;
             cluster.admin.assert_removed("cache").await;
         }
-        self.plan_until("the end of the deletion", |plan| plan.settled).await;
-        let journals = self.west.kubelet.exec("redoubt-west-admin", "redoubt journal list").await.unwrap();
-        assert!(journals.contains("operator") && !journals.contains("orders"), "{journals}");
-        assert_eq!(self.load_base("cache").await.connect().await.get("count").await, Ok(6));
+        self.plan_until("the end of the deletion", |plan| plan.settled)
+            .await;
+        let journals = self
+            .west
+            .kubelet
+            .exec("redoubt-west-admin", "redoubt journal list")
+            .await
+            .unwrap();
+        assert!(
+            journals.contains("operator") && !journals.contains("orders"),
+            "{journals}"
+        );
+        assert_eq!(
+            self.load_base("cache").await.connect().await.get("count").await,
+            Ok(6)
+        );
     }
 
     fn commands(&self, heading: &str) -> String {
-        blocks(self.page.split("\n## ").find(|section| section.starts_with(heading)).expect(heading), "sh")
+        blocks(
+            self.page
+                .split("\n## ")
+                .find(|section| section.starts_with(heading))
+                .expect(heading),
+            "sh",
+        )
     }
 
     async fn follow(&self, heading: &str) -> String {
@@ -182,24 +294,42 @@ impl Test {
 
     async fn plan_until(&self, what: &str, condition: impl Fn(&Plan) -> bool) {
         let plan = async || {
-            let json = self.west.kubelet.exec(OPERATOR, "redoubt-operator plan --output json").await;
+            let json = self
+                .west
+                .kubelet
+                .exec(OPERATOR, "redoubt-operator plan --output json")
+                .await;
             json.map(|json| serde_json::from_str::<Plan>(&json).expect(&json))
         };
-        until(what, plan, |plan| plan.as_ref().is_ok_and(&condition)).await.unwrap();
+        until(what, plan, |plan| plan.as_ref().is_ok_and(&condition))
+            .await
+            .unwrap();
     }
 
     async fn settled(&self) {
-        self.plan_until("the declared state", |plan| plan.settled && has_masters(plan, "east-0")).await;
+        self.plan_until("the declared state", |plan| {
+            plan.settled && has_masters(plan, "east-0")
+        })
+        .await;
     }
 
     async fn assert_event(&self, subject: &str, kind: &str) {
-        let events = async || self.west.kubelet.exec(OPERATOR, "redoubt-operator events --output json").await;
+        let events = async || {
+            self.west
+                .kubelet
+                .exec(OPERATOR, "redoubt-operator events --output json")
+                .await
+        };
         let is_wanted = |line: &str| {
             let event: Event = serde_json::from_str(line).expect(line);
             event.subject == subject && event.kind == kind && event.result == "done"
         };
         let what = format!("the event {kind} of {subject}");
-        until(&what, events, |events| events.as_ref().is_ok_and(|events| events.lines().any(is_wanted))).await.unwrap();
+        until(&what, events, |events| {
+            events.as_ref().is_ok_and(|events| events.lines().any(is_wanted))
+        })
+        .await
+        .unwrap();
     }
 
     async fn operator_log(&self) -> String {
@@ -207,17 +337,29 @@ impl Test {
     }
 
     async fn logged(&self, message: &str) {
-        until(message, async || self.operator_log().await, |log| log.contains(message)).await;
+        until(
+            message,
+            async || self.operator_log().await,
+            |log| log.contains(message),
+        )
+        .await;
     }
 
     /// Connects to the endpoint of an instance's Service.
     async fn connect(&self, cluster: &Cluster, instance: &str) -> MultiplexedConnection {
         let endpoints = async || cluster.admin.endpoints(instance).await.unwrap();
-        let found = until(&format!("an endpoint of {instance}"), endpoints, |found| found.len() == 1).await;
+        let found = until(&format!("an endpoint of {instance}"), endpoints, |found| {
+            found.len() == 1
+        })
+        .await;
         let client = redis::Client::open(format!("redis://{}", found[0])).unwrap();
         let mut connection = client.get_multiplexed_async_connection().await.unwrap();
         if let Ok(password) = fs::read_to_string(self.dir.join(format!("{instance}-password"))) {
-            redis::cmd("AUTH").arg(password.trim()).exec_async(&mut connection).await.unwrap();
+            redis::cmd("AUTH")
+                .arg(password.trim())
+                .exec_async(&mut connection)
+                .await
+                .unwrap();
         }
         connection
     }
@@ -226,14 +368,27 @@ impl Test {
     async fn count_in_cache(&self, cluster: &Cluster, expected: u32) {
         let mut cache = self.connect(cluster, "cache").await;
         assert_eq!(cache.incr("count", 1).await, Ok(expected));
-        let replicas = redis::cmd("WAIT").arg(1).arg(PATIENCE.as_millis() as u64).query_async(&mut cache).await;
+        let replicas = redis::cmd("WAIT")
+            .arg(1)
+            .arg(PATIENCE.as_millis() as u64)
+            .query_async(&mut cache)
+            .await;
         assert_eq!(replicas, Ok(1));
     }
 
     /// Starts a server on a deleted instance's last base.
     async fn load_base(&self, instance: &str) -> Server {
-        let claim = self.west.admin.get("persistentvolumeclaims/redoubt-bases").await.unwrap();
-        let volume = self.west.dir.join("volumes").join(text(&claim["metadata"]["uid"]));
+        let claim = self
+            .west
+            .admin
+            .get("persistentvolumeclaims/redoubt-bases")
+            .await
+            .unwrap();
+        let volume = self
+            .west
+            .dir
+            .join("volumes")
+            .join(text(&claim["metadata"]["uid"]));
         let base = shell(&volume, &format!("ls {instance}*.rdb")).await;
         Server::start(&["--dir", volume.to_str().unwrap(), "--dbfilename", base.trim()]).await
     }
@@ -250,5 +405,7 @@ async fn uid(cluster: &Cluster, pod: &str) -> Value {
 /// The text of all fenced blocks in a language.
 fn blocks(markdown: &str, language: &str) -> String {
     let fenced = markdown.split("```").skip(1).step_by(2);
-    fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+    fenced
+        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
+        .collect()
 }

@@ -23,11 +23,17 @@ pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<
     } else if let Some(name) = volume["secret"]["secretName"].as_str() {
         let secret = node.api.get(&format!("secrets/{name}")).await?;
         for item in each(&volume["secret"]["items"]) {
-            assert!(secret["data"][text(&item["key"])].is_string(), "{name} lacks {item}");
+            assert!(
+                secret["data"][text(&item["key"])].is_string(),
+                "{name} lacks {item}"
+            );
         }
         files.extend(entries(secret).map(|(key, value)| (key, ByteString::deserialize(value).unwrap().0)));
     } else if volume["projected"].is_object() {
-        let account = node.api.as_account(text(&pod["spec"]["serviceAccountName"])).await?;
+        let account = node
+            .api
+            .as_account(text(&pod["spec"]["serviceAccountName"]))
+            .await?;
         files.push(("token".into(), account.token.into()));
         files.push(("ca.crt".into(), fs::read(node.dir.join("cert.pem")).unwrap()));
         files.push(("namespace".into(), text(&pod["metadata"]["namespace"]).into()));

@@ -57,6 +57,49 @@ pub struct Server {
     pub endpoints: Vec<String>,
 }
 
+impl Server {
+    /// A site sets these directives itself, or relies on their defaults.
+    const RESERVED: &str = "port bind protected-mode dir include daemonize supervised pidfile logfile appendonly \
+        cluster-enabled requirepass masterauth primaryauth replicaof slaveof replica-read-only slave-read-only \
+        replica-announce-ip slave-announce-ip replica-announce-port slave-announce-port";
+
+    /// Checks that each line of `config` is one directive, which a description may set.
+    ///
+    /// # Errors
+    /// What is wrong. The message quotes no value, since a value may be secret.
+    pub fn check_config(&self) -> Result<(), String> {
+        for (number, line) in (1..).zip(&self.config) {
+            // The server ignores a directive's case, and would remove quotes around it.
+            let directive = line
+                .split_whitespace()
+                .next()
+                .unwrap_or_default()
+                .to_ascii_lowercase();
+            if directive.is_empty() || directive.contains(['"', '\'']) || line.contains(char::is_control) {
+                return Err(format!(
+                    "config line {number} must be one directive, without control characters"
+                ));
+            }
+            if Self::RESERVED.split(' ').any(|reserved| reserved == directive) {
+                return Err(format!("config can't set {directive}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The paths of the modules that `config` loads.
+    pub fn modules(&self) -> impl Iterator<Item = &str> {
+        self.config.iter().filter_map(|line| {
+            let (directive, rest) = line.trim().split_once(' ')?;
+            let path = match rest.trim().strip_prefix(['"', '\'']) {
+                Some(quoted) => quoted.split(['"', '\'']).next(),
+                None => rest.split_whitespace().next(),
+            };
+            path.filter(|_| directive.eq_ignore_ascii_case("loadmodule"))
+        })
+    }
+}
+
 /// A cell. It takes [`Cell::PORTS`] ports in a row: the proxy, the server, the replay, the proxy's metrics and the peer port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -13,10 +13,13 @@ mod world;
 use crate::lab::{Event, HOSTS, Lab, PATIENCE, setting};
 use address::Delays;
 use load::Load;
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
+use redoubt_store::Reader;
 use redoubt_tests::{Dice, eventually};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
-use world::World;
+use world::{NODES, World};
 
 #[tokio::test]
 async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
@@ -68,6 +71,9 @@ async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_
 /// Tasks are numbered in a row, so a gap is a task without an event. `known` holds the events of earlier rounds.
 async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
     let events = eventually("an event for every task", PATIENCE, || async {
+        if let Some(task) = open_task().await? {
+            return Err(format!("{task} is open"));
+        }
         let mut events = lab.events().await;
         events.sort_by_key(|event| event.task);
         for pair in events.windows(2) {
@@ -95,4 +101,19 @@ async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
         "events are lost: {:?}",
         known.keys()
     );
+}
+
+/// A task that the operator's store holds, and that has no event yet.
+async fn open_task() -> Result<Option<String>, String> {
+    let config = ClientConfig {
+        endpoints: NODES.map(|(_, host)| host.at(7100)).into(),
+        journal: Default::default(),
+        cluster: None,
+    };
+    let env = Env::real();
+    let mut store = Reader::new(&env, &Client::new(env.clone(), config));
+    let entries = store.read(PATIENCE).await.map_err(|error| error.to_string())?;
+    Ok(entries
+        .iter()
+        .find_map(|(key, task)| key.starts_with("task/").then(|| task.clone())))
 }

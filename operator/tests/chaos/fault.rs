@@ -76,6 +76,10 @@ impl Fault {
         let process = Part::Cell(dice.pick(&CELL_PROCESSES));
         let (node, node_host) = dice.pick(&NODES);
         match dice.roll(13) {
+            // The master's replay feeds no server. The operator notices that it hangs only once the cell stands by.
+            0..4 if (cell, process) == (roles.master, Part::Cell("replay")) => {
+                dice.pick(&[Kill, Pause])(cell, process)
+            }
             0..4 => dice.pick(&[Kill, Kill, Pause, Hang])(cell, process),
             4..9 => dice.pick(&[PowerOff, Unplug, Silence, Freeze, Suspend])(host),
             9 => dice.pick(&[Kill, Pause])(host, Part::Agent),

@@ -26,7 +26,7 @@ macro_rules! guides {
 guides! {
     // design_1_the_guide_to_the_operator_works: "docs/operator.md",
 
-    // design_1_the_guide_to_the_agent_works: "docs/agent.md",
+    design_1_the_guide_to_the_agent_works: "docs/agent.md",
 
     design_2_the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
 

@@ -42,7 +42,7 @@ impl Runner {
         }
     }
 
-    /// Starts a process. The one in its pid file MUST have ended. Returns `None` if the new one has already ended too.
+    /// Starts a process. Returns `None` if it has already ended.
     pub(crate) async fn start(
         &self,
         name: &str,
@@ -50,6 +50,11 @@ impl Runner {
         invocation: Invocation,
         secret: Option<String>,
     ) -> io::Result<Option<Process>> {
+        // A process is left over if somebody has deleted its workload's record.
+        let pid_file = self.directory.pid_file(name, role);
+        if let Some(leftover) = self.directory.run(move |_| Process::adopt(&pid_file)).await? {
+            self.stop(name, role, Some(&leftover)).await?;
+        }
         let Invocation { command, config } = invocation;
         let workload = name.to_owned();
         let preparing = self.directory.run(move |directory| {

@@ -106,13 +106,14 @@ async fn design_1_a_crash_at_any_point_loses_no_action_and_doubles_no_process() 
             host.removed("member").await;
             None
         } else {
-            let container = host.running("member").await;
-            let program = format!("/proc/{}/comm", host.pid("member", "etcd"));
+            host.running("member").await;
+            // The agent may have adopted a launcher that is about to exit, so the pid can still change.
+            let program = || format!("/proc/{}/comm", host.pid("member", "etcd"));
             wait_for("the lock", || {
-                fs::read_to_string(&program).is_ok_and(|name| name == "sleep\n")
+                fs::read_to_string(program()).is_ok_and(|name| name == "sleep\n")
             })
             .await;
-            Some(container)
+            Some(host.running("member").await)
         };
         assert_ne!(after, before);
         assert!(!scratch.join("doubled").exists(), "after {action:?}");
@@ -127,12 +128,12 @@ async fn design_1_a_program_never_runs_without_its_pid_file() {
     let _agent = host
         .start(&[&fake_etcd(&scratch, "touch ran; exec sleep 1000")])
         .await;
-    // A directory in its place makes the write fail.
-    fs::create_dir_all(host.file("member", "etcd.pid")).unwrap();
+    // A directory in the place of the file's draft makes the write fail.
+    fs::create_dir_all(host.file("member", "etcd.pid.new")).unwrap();
     host.perform(etcd("member")).await;
     host.ended("member", "etcd can't start: write").await;
     assert!(!host.file("member", "ran").exists());
-    fs::remove_dir(host.file("member", "etcd.pid")).unwrap();
+    fs::remove_dir(host.file("member", "etcd.pid.new")).unwrap();
     wait_for("the start", || host.file("member", "ran").exists()).await;
 }
 
@@ -150,6 +151,8 @@ async fn design_1_an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
         );
     };
     let agent = host.start(&[]).await;
+    host.perform(plain("cache", &[])).await;
+    host.running("cache").await;
     fails_with("another agent uses this directory").await;
     agent.kill().await;
     for (content, reason) in [
@@ -159,4 +162,12 @@ async fn design_1_an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
         fs::write(host.dir.join("records/cache.json"), content).unwrap();
         fails_with(reason).await;
     }
+
+    // Without the record, the workload's next start replaces the process that is left over.
+    let leftover = host.pid("cache", "server");
+    fs::remove_file(host.dir.join("records/cache.json")).unwrap();
+    let _agent = host.start(&[]).await;
+    host.perform(plain("cache", &["hz 17"])).await;
+    wait_for_end(leftover).await;
+    redis(1, &["config", "get", "hz"], "17").await;
 }

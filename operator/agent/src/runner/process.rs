@@ -64,7 +64,10 @@ impl Process {
         let boot = read_text(Path::new("/proc/sys/kernel/random/boot_id"))?;
         Ok(Some(Process {
             pid,
-            #[expect(deprecated, reason = "it is sound for an OwnedFd, and its replacement is unsafe")]
+            #[expect(
+                deprecated,
+                reason = "it is sound for an OwnedFd, and its replacement is unsafe"
+            )]
             pidfd: AsyncFd::with_interest(pidfd, Interest::READABLE)?,
             identity: format!("{pid} {start_time} {}\n", boot.trim()),
         }))

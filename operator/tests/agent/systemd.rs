@@ -102,7 +102,7 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     assert!(!host.running("orders").await.outdated);
     for pid in pids() {
         machine
-            .until(&format!("grep -c :700 /proc/{pid}/cmdline"), "1")
+            .until(&format!("ps -ww -o args= {pid} | grep -c :700"), "1")
             .await;
     }
 

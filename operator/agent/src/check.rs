@@ -11,7 +11,7 @@ use redoubt_client::parse_address;
 use redoubt_workload::{Cell, Kind, Server, Settings, Workload, check_name};
 use std::ops::Range;
 
-// The agent sets these flags and directives itself, or relies on their defaults.
+// The agent sets these flags itself, or relies on their defaults.
 const OWNED_BY_ALL: &str = "name listen config check-config print-config help version";
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
     upstream upstream-tls upstream-password-file";
@@ -19,9 +19,6 @@ const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir fold-dir re
     from-archive into let-go until-tail";
 const OWNED_NODE: &str = "dir";
 const OWNED_ETCD: &str = "data-dir wal-dir config-file";
-const OWNED_SERVER: &str = "port bind protected-mode dir include daemonize supervised pidfile logfile appendonly \
-    cluster-enabled requirepass masterauth primaryauth replicaof slaveof replica-read-only slave-read-only \
-    replica-announce-ip slave-announce-ip replica-announce-port slave-announce-port";
 
 /// Checks a description. `others` are the descriptions that the host already has.
 pub(crate) fn check(host: &Host, workload: &Workload, others: &[Workload]) -> Result<(), String> {
@@ -92,21 +89,7 @@ fn check_server(server: &Server) -> Result<(), String> {
             return Err(format!("{ip}/{prefix} can't be a virtual IP"));
         }
     }
-    for (number, line) in (1..).zip(&server.config) {
-        // The server ignores a directive's case, and would remove quotes around it.
-        let directive = line
-            .split_whitespace()
-            .next()
-            .unwrap_or_default()
-            .to_ascii_lowercase();
-        if !is_key(&directive) || line.contains(char::is_control) {
-            return Err(format!(
-                "config line {number} must be one directive, without control characters"
-            ));
-        }
-        refuse_owned(&directive, OWNED_SERVER)?;
-    }
-    Ok(())
+    server.check_config()
 }
 
 fn check_address(address: &str) -> Result<(), String> {
@@ -134,7 +117,7 @@ fn is_key(word: &str) -> bool {
     word.starts_with(|c: char| c.is_ascii_lowercase())
         && word
             .bytes()
-            .all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.'))
+            .all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
 fn refuse_owned(key: &str, owned: &str) -> Result<(), String> {

@@ -167,7 +167,7 @@ impl Renderer<'_> {
         ]);
         own.extend(secret.as_deref().map(|file| ("replica-password-file", file)));
         if !cell.replay.contains_key("redis-module") {
-            own.extend(modules(&cell.server).map(|path| ("redis-module", path)));
+            own.extend(cell.server.modules().map(|path| ("redis-module", path)));
         }
         self.program(Role::Replay, &own, &cell.replay);
 
@@ -268,16 +268,4 @@ impl Renderer<'_> {
             Ipv4Addr::UNSPECIFIED.into()
         }
     }
-}
-
-/// The modules that a server loads. Compaction needs them too.
-fn modules(server: &Server) -> impl Iterator<Item = &str> {
-    server.config.iter().filter_map(|line| {
-        let (directive, rest) = line.trim().split_once(' ')?;
-        let path = match rest.trim().strip_prefix(['"', '\'']) {
-            Some(quoted) => quoted.split(['"', '\'']).next(),
-            None => rest.split_whitespace().next(),
-        };
-        path.filter(|_| directive.eq_ignore_ascii_case("loadmodule"))
-    })
 }

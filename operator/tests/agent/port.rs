@@ -99,7 +99,7 @@ async fn design_1_bad_flags_bad_requests_and_excess_connections_are_refused() {
         (plain("../cache", &[]), "not a valid name"),
         (remove("../records"), "not a valid name"),
         (Action::Apply(pair), "one container"),
-        (plain("cache", &["replicaof no one"]), "the agent controls it"),
+        (plain("cache", &["replicaof no one"]), "can't set replicaof"),
         (plain("cache", &["hz 5"; 10_000]), "too large"),
         (revive("cache"), "has no workload"),
     ] {

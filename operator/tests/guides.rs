@@ -24,7 +24,7 @@ macro_rules! guides {
 }
 
 guides! {
-    // design_1_the_guide_to_the_operator_works: "docs/operator.md",
+    design_1_the_guide_to_the_operator_works: "docs/operator.md",
 
     design_1_the_guide_to_the_agent_works: "docs/agent.md",
 

@@ -1,1 +1,290 @@
-//! SKELETON
+//! Design 1 on hosts: an instance from its declaration to its deletion.
+
+use crate::lab::{A1, A2, B1, CLIENT, Event, Host, Lab, PATIENCE, Plan, Process, clusters, output_of};
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncCommands, RedisResult};
+use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually};
+use std::fs;
+use std::process::Command;
+
+const VIP: &str = "10.77.0.100:6379";
+const PASSWORD: &str = "open sesame";
+
+/// The master belongs on a1, and the replica on b1. The only journal node is on a2.
+fn declare(lab: &Lab, keys: &str) {
+    lab.declare(&format!(
+        "failback-after = '1s'
+        {}
+        [rules.two]
+        master = 'east'
+        replicas = ['west']
+        [instances.orders]
+        rule = 'two'
+        containers = 2
+        secret = 'orders'
+        addresses = ['10.77.0.100/24']
+        {keys}",
+        clusters(&[A1, A2, B1])
+    ));
+}
+
+/// Creates the instance, with TLS between all programs. Returns the operator and the agent of b1.
+async fn create(lab: &Lab, keys: &str) -> (Process, Process) {
+    let certs = lab.dir().join("certs");
+    let cells = [A1, A2, B1].map(|host| format!("--cell={}", host.ip()));
+    output_of(
+        Command::new(binary("redoubt"))
+            .arg("certs")
+            .arg(&certs)
+            .args(cells)
+            .arg("--node=10.77.0.12"),
+    );
+    lab.write("secrets/orders", &format!("{PASSWORD}\n"));
+    let node = certs.join("node-10.77.0.12").display().to_string();
+    lab.write(
+        "members.toml",
+        &format!(
+            "[members.journal-1]
+        host = 'a2'
+        address = '10.77.0.12:7100'
+        settings = {{ cluster-cert = '{node}/cert.pem', cluster-key = '{node}/key.pem', editlog-bytes = '4MiB' }}"
+        ),
+    );
+    declare(lab, keys);
+    start_agent(lab, A1).await;
+    start_agent(lab, A2).await;
+    let agent = start_agent(lab, B1).await;
+    let operator = start_operator(lab, "op-1");
+    settled_on_a1(lab).await;
+    (operator, agent)
+}
+
+fn credentials(lab: &Lab, owner: &str) -> [String; 4] {
+    let dir = lab.dir().display();
+    [
+        format!("--cluster-ca={dir}/certs/ca.pem"),
+        format!("--cluster-cert={dir}/certs/{owner}/cert.pem"),
+        format!("--cluster-key={dir}/certs/{owner}/key.pem"),
+        format!("--secrets-dir={dir}/secrets"),
+    ]
+}
+
+async fn start_agent(lab: &Lab, host: Host) -> Process {
+    let flags = credentials(lab, &format!("cell-{}", host.ip()));
+    lab.start_agent(host, &flags.each_ref().map(String::as_str)).await
+}
+
+fn start_operator(lab: &Lab, name: &str) -> Process {
+    let [ca, cert, key, secrets] = &credentials(lab, "admin");
+    lab.start_operator(
+        name,
+        CLIENT,
+        &[ca, cert, key, secrets, "--metrics=10.77.0.2:9100"],
+    )
+}
+
+async fn settled_on_a1(lab: &Lab) -> Plan {
+    lab.plan_until("a settled master on a1", |plan| {
+        plan.settled && plan.master("orders") == Some("a1")
+    })
+    .await
+}
+
+async fn connect(address: &str) -> RedisResult<MultiplexedConnection> {
+    let mut connection = CLIENT.connect(address).await?;
+    redis::cmd("AUTH")
+        .arg(PASSWORD)
+        .exec_async(&mut connection)
+        .await?;
+    Ok(connection)
+}
+
+async fn write(word: &str) {
+    eventually("a write", PATIENCE, || async {
+        connect(VIP).await?.sadd::<_, _, ()>("words", word).await
+    })
+    .await;
+}
+
+async fn wait_for_event(lab: &Lab, what: &str) -> Event {
+    eventually(what, PATIENCE, || async {
+        let events = lab.events().await;
+        events
+            .iter()
+            .rfind(|event| event.what == what && event.result == "done")
+            .cloned()
+            .ok_or(format!("{events:#?}"))
+    })
+    .await
+}
+
+async fn roll_out_a_setting(lab: &Lab, keys: &str) {
+    declare(lab, &format!("{keys}\nconfig = ['hz 7']"));
+    settled_on_a1(lab).await;
+    for host in [A1, B1] {
+        // A cell's server is on loopback, behind its proxy.
+        let address = if keys.is_empty() {
+            "127.0.0.1:6380".to_owned()
+        } else {
+            host.at(6379)
+        };
+        let mut server = host.connect(&address).await.unwrap();
+        let (hz,): (Vec<String>,) = redis::pipe()
+            .cmd("AUTH")
+            .arg(PASSWORD)
+            .ignore()
+            .cmd("CONFIG")
+            .arg(&["GET", "hz"])
+            .query_async(&mut server)
+            .await
+            .unwrap();
+        assert_eq!(hz, ["hz", "7"], "on {host}");
+    }
+}
+
+/// Deletes the instance while a client counts, and checks that the last base has every acknowledged write.
+async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
+    write(words[0]).await;
+    let mut counter = connect(VIP).await.unwrap();
+    let mut acknowledged: u64 = counter.incr("count", 1).await.unwrap();
+    declare(lab, &format!("{keys}\ndelete = true"));
+    while let Ok(count) = counter.incr("count", 1).await {
+        acknowledged = count;
+    }
+    let deleted = wait_for_event(lab, "delete the instance").await;
+    assert!(lab.settled().await.instances.is_empty());
+    for host in [A1, B1] {
+        assert!(!lab.workload_dir(host, "orders").exists());
+        eventually("the end of the address", PATIENCE, || async {
+            host.virtual_ips().pop().map_or(Ok(()), Err)
+        })
+        .await;
+    }
+
+    let bases = fs::read_dir(lab.bases_dir())
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let [base] = &bases.collect::<Vec<_>>().try_into().unwrap();
+    assert!(deleted.outcome.contains(base), "{deleted:?}");
+    lab.spawn(
+        "base",
+        CLIENT
+            .command(REDIS_SERVER)
+            .args(["--dbfilename", base, "--dir"])
+            .arg(lab.bases_dir()),
+    );
+    let (mut kept, count): (Vec<String>, u64) = eventually("the base to load", PATIENCE, || async {
+        redis::pipe()
+            .smembers("words")
+            .get("count")
+            .query_async(&mut CLIENT.connect("127.0.0.1:6379").await?)
+            .await
+    })
+    .await;
+    kept.sort();
+    assert_eq!(kept, words);
+    assert!(count >= acknowledged, "the base has {count} of {acknowledged}");
+}
+
+#[tokio::test]
+async fn design_1_cells_are_created_failed_over_changed_and_deleted() {
+    let Some(lab) = Lab::enter() else { return };
+    create(&lab, "").await;
+    write("before").await;
+
+    A1.kill();
+    let failover = wait_for_event(&lab, "demote a1, promote b1").await;
+    assert!(failover.outcome.contains("b1 serves"), "{failover:?}");
+    write("during").await;
+    A1.heal();
+    start_agent(&lab, A1).await;
+    settled_on_a1(&lab).await;
+
+    let metrics = Scrape::of("10.77.0.2:9100").await.unwrap();
+    assert_eq!(metrics.value("redoubt_operator_acting"), 1.0);
+    assert!(metrics.value("redoubt_operator_tasks_total") >= 4.0);
+
+    roll_out_a_setting(&lab, "").await;
+    delete(&lab, "", &["before", "during"]).await;
+    let tls = &credentials(&lab, "admin")[..3];
+    let journals = output_of(
+        Command::new(binary("redoubt"))
+            .args(["journal", "list", "--endpoints", &A2.at(7100)])
+            .args(tls),
+    );
+    assert!(
+        journals.contains("operator") && !journals.contains("orders"),
+        "{journals}"
+    );
+}
+
+#[tokio::test]
+async fn design_1_plain_servers_are_created_failed_over_changed_and_deleted() {
+    const PLAIN: &str = "journal = false";
+    let Some(lab) = Lab::enter() else { return };
+    create(&lab, PLAIN).await;
+    let plan = lab.ask_operator(&["plan"]).await.unwrap();
+    assert!(plan.contains("can lose acknowledged writes"), "{plan}");
+    write("before").await;
+    eventually("replication", PATIENCE, || async {
+        connect(&B1.at(6379))
+            .await?
+            .srandmember::<_, String>("words")
+            .await
+    })
+    .await;
+
+    // A master that returns empty must not empty its replica.
+    A1.kill();
+    fs::remove_dir_all(lab.workload_dir(A1, "orders").join("data")).unwrap();
+    A1.heal();
+    start_agent(&lab, A1).await;
+    wait_for_event(&lab, "demote a1, promote b1").await;
+    settled_on_a1(&lab).await;
+
+    // A master that was cut off is demoted when it returns.
+    let mut stale = connect(&A1.at(6379)).await.unwrap();
+    A1.silence();
+    write("during").await;
+    A1.heal();
+    settled_on_a1(&lab).await;
+    assert!(stale.sadd::<_, _, ()>("words", "stale").await.is_err());
+
+    roll_out_a_setting(&lab, PLAIN).await;
+    delete(&lab, PLAIN, &["before", "during"]).await;
+}
+
+#[tokio::test]
+async fn design_1_a_task_survives_operator_and_agent_and_is_carried_out_once() {
+    const TASK: &str = "deploy 1 container to b1";
+    let Some(lab) = Lab::enter() else { return };
+    let (operator, agent) = create(&lab, "").await;
+    let earlier = lab.events().await.last().unwrap().task;
+
+    // The task stays open while the agent can't store it.
+    let (records, away) = (lab.agent_dir(B1).join("records"), lab.dir().join("away"));
+    fs::rename(&records, &away).unwrap();
+    declare(&lab, "config = ['hz 7']");
+    let is_open = |plan: &Plan| {
+        plan.notes
+            .iter()
+            .any(|note| note.to_string().contains(&format!("under way: {TASK}")))
+    };
+    lab.plan_until("an open task", is_open).await;
+    operator.kill().await;
+    agent.kill().await;
+    assert!(is_open(&lab.plan().await.unwrap()));
+
+    fs::rename(&away, &records).unwrap();
+    start_agent(&lab, B1).await;
+    let successor = start_operator(&lab, "op-2");
+    settled_on_a1(&lab).await;
+
+    let mut events = lab.events().await;
+    events.retain(|event| event.task > earlier && event.what == TASK);
+    let [event] = &events[..] else {
+        panic!("{events:#?}")
+    };
+    assert_eq!((event.operator.as_str(), event.result.as_str()), ("op-2", "done"));
+    assert!(successor.log().contains(&format!("resuming: {TASK}")));
+}

@@ -76,7 +76,7 @@ impl Job {
             Task::Follow { replica, master } => plain::follow(&self, &replica, &master).await,
             Task::ExportJournal => cells::export(&self).await,
             Task::ExportServer { master } => plain::export(&self, &master).await,
-            Task::Thaw { master } => plain::thaw(&self, &master).await,
+            Task::Thaw { server } => plain::thaw(&self, &server).await,
             Task::Delete { base: None } => done("it had no data to keep", Effect::Deleted),
             Task::Delete { base: Some(base) } => {
                 if let Some(end) = &base.end {

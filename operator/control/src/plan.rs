@@ -85,6 +85,16 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         Some(None) => {}
     }
     match &observed.journal {
+        // The journal was deleted, and the answer was lost.
+        Journal::Missing if record.base.is_some() && record.sites.is_empty() => {
+            plan.add(
+                Task::Delete {
+                    base: record.base.clone(),
+                },
+                "its deletion had gone too far to be called off",
+            );
+            return plan;
+        }
         Journal::Missing if record.holds_data => {
             // Not even a restart: the servers' memory may hold the last copy.
             plan.wait(JOURNAL_GONE);

@@ -18,8 +18,8 @@ pub(crate) struct Record {
     pub(crate) master: Option<Target>,
     /// The plain replicas that were in sync when the master was last well, each with its run ID.
     pub(crate) in_sync: BTreeMap<String, String>,
-    /// Whether the plain master may have been made read-only for its last base.
-    pub(crate) frozen: bool,
+    /// The plain servers that may have been made read-only for a last base.
+    pub(crate) frozen: BTreeSet<String>,
     pub(crate) base: Option<LastBase>,
 }
 
@@ -47,7 +47,7 @@ impl Record {
             holds_data: false,
             master: None,
             in_sync: BTreeMap::new(),
-            frozen: false,
+            frozen: BTreeSet::new(),
             base: None,
         }
     }
@@ -99,7 +99,7 @@ impl Record {
         match task {
             Task::Deploy { site, .. } | Task::Shrink { site, .. } => drop(self.sites.insert(site.clone())),
             Task::Failover { .. } => self.holds_data = true,
-            Task::ExportServer { .. } => self.frozen = true,
+            Task::ExportServer { master } => drop(self.frozen.insert(master.container.clone())),
             _ => {}
         }
     }
@@ -113,7 +113,7 @@ impl Record {
             }
             Effect::Removed(site) => drop(self.sites.remove(&site)),
             Effect::Exported(base) => self.base = Some(base),
-            Effect::Thawed => self.frozen = false,
+            Effect::Thawed(container) => drop(self.frozen.remove(&container)),
             Effect::None | Effect::Deleted => {}
         }
     }

@@ -55,9 +55,9 @@ pub(crate) enum Task {
     ExportServer {
         master: Target,
     },
-    /// Lets a plain master take writes again.
+    /// Lets a plain server take writes again.
     Thaw {
-        master: Target,
+        server: Target,
     },
     /// Deletes the journal that `base` covers, if any, and the record.
     Delete {
@@ -101,7 +101,7 @@ pub(crate) enum Effect {
     Promoted(Target),
     Removed(String),
     Exported(LastBase),
-    Thawed,
+    Thawed(String),
     Deleted,
 }
 
@@ -241,7 +241,7 @@ impl fmt::Display for Task {
             Task::ExportServer { master } => {
                 write!(f, "stop writes on {} and export a last base", master.container)
             }
-            Task::Thaw { master } => write!(f, "allow writes on {} again", master.container),
+            Task::Thaw { server } => write!(f, "allow writes on {} again", server.container),
             Task::Delete { .. } => write!(f, "delete the instance"),
         }
     }

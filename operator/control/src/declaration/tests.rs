@@ -1,1 +1,64 @@
+use super::parse;
 
+const FILE: &str = "\
+clusters.east.hosts = { a1 = 'a1:1', a2 = 'a2:1', a3 = 'a3:1' }
+clusters.west.kubernetes = { namespace = 'redoubt', image = 'redoubt' }
+rules.both = { master = 'east', replicas = ['west'] }
+rules.one = { master = 'east' }
+instances.carts = { rule = 'one', containers = 1, port = 7000, addresses = ['10.0.0.9/24'] }
+instances.orders = { rule = 'both', containers = 4 }
+";
+
+#[test]
+fn design_1_the_rule_gives_the_containers_of_each_cluster() {
+    let counts = |text: &str| {
+        Vec::from_iter(
+            parse(text.as_bytes()).unwrap().instances["orders"]
+                .containers
+                .values()
+                .copied(),
+        )
+    };
+    assert_eq!(counts(FILE), [2, 2]);
+    assert_eq!(counts(&FILE.replace("= 4", "= 5")), [3, 2]);
+    assert_eq!(counts(&FILE.replace("= 4", "= 1")), [1, 0]);
+    assert_eq!(
+        counts(&FILE.replace("['west']", "['west'], spread = 'near-master'")),
+        [3, 1]
+    );
+}
+
+#[test]
+fn a_file_from_windows_means_the_same() {
+    let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
+    assert_eq!(
+        parse(windows.as_bytes()).unwrap(),
+        parse(FILE.as_bytes()).unwrap()
+    );
+    let utf16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(parse(&utf16).unwrap_err(), "save the file as UTF-8");
+}
+
+#[test]
+fn a_mistake_is_refused_with_its_place() {
+    for (right, wrong, message) in [
+        (FILE, "", "no cluster is declared"),
+        ("port", "prot", "line 5: unknown field `prot`"),
+        ("= 4", "= 0", "set delete = true"),
+        ("= 4", "= 7", "orders: it needs 4 hosts in east"),
+        (", containers = 4", "", "containers is missing"),
+        ("'both'", "'bot'", "no table [rules.bot]"),
+        ("['west']", "['north']", "north, which is not declared"),
+        ("['west']", "['east']", "a cluster twice"),
+        ("7000", "6383", "carts uses port 6383 too"),
+        ("/24", "", "not an address with a prefix"),
+        ("'one'", "'both'", "addresses need hosts"),
+        ("a2:1", "a1:1", "a2 has the same address as a1"),
+        ("a3 =", "west =", "uses the name west too"),
+        ("orders", "Orders", "not a valid name"),
+        ("orders", "operator", "the operator's own journal"),
+    ] {
+        let refusal = parse(FILE.replace(right, wrong).as_bytes()).unwrap_err();
+        assert!(refusal.contains(message), "{wrong}: {refusal}");
+    }
+}

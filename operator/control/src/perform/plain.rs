@@ -155,9 +155,9 @@ async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), 
         .await
 }
 
-pub(super) async fn thaw(job: &Job, master: &Target) -> Result<Outcome, Failure> {
+pub(super) async fn thaw(job: &Job, target: &Target) -> Result<Outcome, Failure> {
     let thaw = || async {
-        let (mut server, _) = connect(job, master).await?;
+        let (mut server, _) = connect(job, target).await?;
         for (key, default) in THAWED {
             let declared = job
                 .instance
@@ -174,9 +174,9 @@ pub(super) async fn thaw(job: &Job, master: &Target) -> Result<Outcome, Failure>
     };
     job.context
         .executor
-        .run(command(Weight::High, master, "allow writes").once(), thaw)
+        .run(command(Weight::High, target, "allow writes").once(), thaw)
         .await?;
-    done("it takes writes", Effect::Thawed)
+    done("it takes writes", Effect::Thawed(target.container.clone()))
 }
 
 /// Connects to the very process that the planner saw. Returns its `INFO` too.

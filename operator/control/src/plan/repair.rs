@@ -58,10 +58,15 @@ fn connect(now: &Situation<'_>, master: &Target, plan: &mut Plan) {
             why,
         );
     }
-    if now.record.frozen && !now.record.is_deleting() {
+    for seen in now
+        .observed
+        .containers
+        .iter()
+        .filter(|seen| seen.loaded().is_some() && now.record.frozen.contains(seen.name()))
+    {
         plan.add(
             Task::Thaw {
-                master: master.clone(),
+                server: Target::of(seen),
             },
             "the deletion was called off",
         );

@@ -1,1 +1,214 @@
+//! The planner against a simulated world: a table of situations, and random histories.
 
+mod effects;
+mod world;
+
+use effects::Luck;
+use proptest::prelude::*;
+use world::{Life, World};
+
+/// What happens to a settled instance, how many seconds the operator then gets, and all that it does.
+type Row = (&'static str, fn(&mut World), usize, &'static str);
+
+const DELETE: &str = "rule = 'east', containers = 3, delete = true";
+
+/// The master is a1, and the replicas are a2 and west-0.
+fn check(journal: bool, rows: &[Row]) {
+    let wrong = rows.iter().filter_map(|(situation, happen, seconds, expected)| {
+        let mut world = World::new(journal);
+        world.run(100);
+        assert_eq!(world.serving().as_deref(), Some("a1"));
+        happen(&mut world);
+        let tasks = world.run(*seconds);
+        (tasks != *expected).then(|| format!("{situation}: {tasks}"))
+    });
+    let wrong: Vec<_> = wrong.collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+fn cut(world: &mut World, sites: &[&str]) {
+    world.cut = sites.iter().map(|site| (*site).to_owned()).collect();
+}
+
+fn wipe(world: &mut World, name: &str) {
+    let unit = world.unit(name);
+    unit.data.clear();
+    let site = unit.site.clone();
+    world.start(name, &site);
+}
+
+#[test]
+fn design_1_a_declaration_becomes_a_journal_and_containers() {
+    assert_eq!(
+        World::new(true).run(100),
+        "create the journal; deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west"
+    );
+}
+
+#[test]
+#[rustfmt::skip]
+fn design_1_rows_for_cells() {
+    check(true, &[
+        ("a replica ends", |w| w.unit("a2").life = Life::Ended, 99,
+            "start the ended processes on a2"),
+        ("a replica stalls", |w| w.unit("a2").life = Life::Hung, 29, ""),
+        ("a replica hangs", |w| w.unit("a2").life = Life::Hung, 99, "restart a2"),
+        ("the master ends", |w| w.unit("a1").life = Life::Ended, 99,
+            "demote a1, promote a2; start the ended processes on a1"),
+        ("the master's cluster fails", |w| cut(w, &["a1", "a2", "a3"]), 999,
+            "demote a1, promote west-0"),
+        ("it has just returned", |w| { cut(w, &["a1", "a2"]); w.run(9); cut(w, &[]) }, 29, ""),
+        ("it has returned", |w| { cut(w, &["a1", "a2"]); w.run(9); cut(w, &[]) }, 99,
+            "demote west-0, promote a1"),
+        ("a host is silent", |w| cut(w, &["a2"]), 99, ""),
+        ("a host is lost", |w| cut(w, &["a2"]), 999, "deploy 1 container to a3"),
+        ("the journal has no quorum", |w| w.has_quorum = false, 999, ""),
+        ("the journal is gone", |w| w.journal = None, 999, ""),
+        ("it is gone before a deletion", |w| { w.journal = None; w.declare("", DELETE) }, 999, ""),
+        ("the instance vanishes from the file", |w| w.declaration.instances.clear(), 999, ""),
+        ("the port changes", |w| w.declare("", "rule = 'east', containers = 3, port = 1"), 999, ""),
+        ("more containers", |w| w.declare("", "rule = 'east', containers = 4"), 99,
+            "deploy 2 containers to west"),
+        ("fewer containers", |w| w.declare("", "rule = 'east', containers = 2"), 99,
+            "remove the containers from a2"),
+        ("fewer, while one is cut off", |w| { cut(w, &["west"]); w.declare("", "rule = 'east', containers = 2") }, 99, ""),
+        ("the master's host is drained", |w| w.declare("'a1'", "rule = 'east', containers = 3"), 99,
+            "deploy 1 container to a3; demote a1, promote a2; remove the containers from a1"),
+        ("a setting changes", |w| w.declare("", "rule = 'east', containers = 3, config = ['hz 5']"), 99,
+            "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west; \
+             restart a2; restart west-0; demote a1, promote a2; restart a1"),
+        ("a deletion", |w| w.declare("", DELETE), 99,
+            "remove the containers from a1; remove the containers from a2; remove the containers from west; \
+             export a last base; delete the instance"),
+        ("a deletion, while a cluster is cut off", |w| { cut(w, &["west"]); w.declare("", DELETE) }, 999,
+            "remove the containers from a1; remove the containers from a2"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn design_1_rows_for_plain_servers() {
+    check(false, &[
+        ("a replica ends", |w| w.unit("a2").life = Life::Ended, 99,
+            "start the ended processes on a2; make a2 a replica of a1"),
+        ("the master stalls", |w| w.unit("a1").life = Life::Hung, 4, ""),
+        ("the master hangs", |w| w.unit("a1").life = Life::Hung, 29,
+            "demote a1, promote a2; direct the clients in west to a2; make west-0 a replica of a2"),
+        ("the other cluster is ahead", |w| { cut(w, &["a2"]); w.run(2); cut(w, &["a1"]) }, 6,
+            "demote a1, promote west-0"),
+        ("the old master returns", |w| { cut(w, &["a1"]); w.run(9); cut(w, &[]) }, 99,
+            "make a1 a replica of a2"),
+        ("the master restarts empty", |w| wipe(w, "a1"), 1, "demote a1, promote a2"),
+        ("it does, and the replicas are cut off", |w| { cut(w, &["a2", "west"]); wipe(w, "a1") }, 99, ""),
+        ("only stale replicas are left", |w| { cut(w, &["a2", "west"]); w.run(9); cut(w, &["a1"]) }, 99, ""),
+        ("all restart", |w| { w.start("a1", "a1"); w.start("a2", "a2"); w.start("west-0", "west") }, 1,
+            "promote a1"),
+        ("the master's agent dies", |w| w.mute = ["a1".to_owned()].into(), 99, ""),
+        ("only the operator loses the master", |w| w.hidden = ["a1".to_owned()].into(), 99, ""),
+        ("a deletion", |w| w.declare("", DELETE), 99,
+            "stop writes on a1 and export a last base; remove the containers from a1; \
+             remove the containers from a2; remove the containers from west; delete the instance"),
+        ("a deletion fails, and is called off",
+            |w| { w.declare("", DELETE); w.reconcile(Luck::AnswerLost); w.declare("", "rule = 'east', containers = 3") }, 99,
+            "allow writes on a1 again"),
+    ]);
+}
+
+#[derive(Clone, Debug)]
+enum Happening {
+    Operate(Luck, usize),
+    Fail(usize, Life),
+    Wipe(usize),
+    Cut(&'static str),
+    Mute(&'static str),
+    Hide(&'static str),
+    LoseQuorum,
+    Heal,
+    Declare(&'static str, String),
+}
+
+fn happening() -> impl Strategy<Value = Happening> {
+    use prop::sample::select;
+    let site = || select(&["a1", "a2", "a3", "west"]);
+    let keys = (select(&["east", "west"]), 1..=4, 1..3, prop::bool::weighted(0.2)).prop_map(
+        |(rule, count, hz, delete)| {
+            format!("rule = '{rule}', containers = {count}, config = ['hz {hz}'], delete = {delete}")
+        },
+    );
+    prop_oneof![
+        8 => select(&[1, 1, 2, 7, 35, 110]).prop_map(|seconds| Happening::Operate(Luck::Done, seconds)),
+        3 => select(&[Luck::RequestLost, Luck::AnswerLost]).prop_map(|luck| Happening::Operate(luck, 1)),
+        3 => (0..4_usize, select(&[Life::Ended, Life::Hung])).prop_map(|(at, life)| Happening::Fail(at, life)),
+        1 => (0..4_usize).prop_map(Happening::Wipe),
+        1 => site().prop_map(Happening::Cut),
+        1 => site().prop_map(Happening::Mute),
+        1 => site().prop_map(Happening::Hide),
+        1 => Just(Happening::LoseQuorum),
+        3 => Just(Happening::Heal),
+        3 => (select(&["", "'a1'", "'a2'"]), keys).prop_map(|(drain, keys)| Happening::Declare(drain, keys)),
+    ]
+}
+
+fn happen(world: &mut World, happening: Happening) {
+    let nth = |at| world.units.keys().cycle().nth(at).cloned();
+    match happening {
+        Happening::Operate(luck, seconds) => (0..seconds).for_each(|_| drop(world.reconcile(luck))),
+        Happening::Fail(at, life) => nth(at).iter().for_each(|name| world.unit(name).life = life),
+        Happening::Wipe(at) => nth(at).iter().for_each(|name| wipe(world, name)),
+        Happening::Cut(site) => world.cut.extend([site.to_owned()]),
+        Happening::Mute(site) => world.mute.extend([site.to_owned()]),
+        Happening::Hide(site) => world.hidden.extend([site.to_owned()]),
+        Happening::LoseQuorum => world.has_quorum = false,
+        Happening::Heal => {
+            (world.cut, world.mute, world.hidden) = Default::default();
+            world.has_quorum = true;
+        }
+        Happening::Declare(drain, keys) => world.declare(drain, &keys),
+    }
+}
+
+proptest! {
+    /// `effects.rs` checks each task on the way.
+    #[test]
+    fn design_1_any_history_ends_as_declared_and_no_task_loses_data(
+        journal: bool,
+        history in prop::collection::vec(happening(), 0..40),
+    ) {
+        let mut world = World::new(journal);
+        for happening in history.into_iter().chain([Happening::Heal]) {
+            happen(&mut world, happening);
+        }
+        let tasks = world.run(300);
+        assert!(world.reconcile(Luck::Done).is_none(), "{:?} after {tasks}", world.step());
+        assert_as_declared(&world);
+    }
+}
+
+fn assert_as_declared(world: &World) {
+    if world.is_deleted {
+        return assert!(world.workloads.is_empty() && world.journal.is_none());
+    }
+    let instance = &world.declaration.instances["orders"];
+    let site = |name: &String| &world.declaration.sites[&world.units[name].site];
+    let master = world.serving().unwrap();
+    assert!(!instance.delete);
+    assert_eq!(site(&master).cluster, instance.home);
+    for (cluster, count) in &instance.containers {
+        assert_eq!(
+            world
+                .units
+                .keys()
+                .filter(|name| site(name).cluster == *cluster)
+                .count(),
+            *count as usize
+        );
+    }
+    for (name, unit) in &world.units {
+        assert!(
+            unit.life == Life::Up && !unit.frozen && !site(name).drained,
+            "{name}: {unit:?}"
+        );
+        assert_eq!(unit.kind, instance.workload(1, &[]).kind);
+        assert!(instance.journal || unit.data == world.units[&master].data);
+    }
+}

@@ -1,0 +1,182 @@
+//! Carries out tasks in the simulated world, and fails the test if one would lose data.
+
+use super::world::{Life, World};
+use crate::record::LastBase;
+use crate::task::{Effect, Task};
+use redoubt_workload::Workload;
+
+/// What becomes of the tasks of one step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Luck {
+    Done,
+    RequestLost,
+    AnswerLost,
+}
+
+impl World {
+    /// One step, with all tasks that may run together. Returns them, or `None` if there is nothing left to do.
+    pub(super) fn reconcile(&mut self, luck: Luck) -> Option<Vec<Task>> {
+        let plan = self.step();
+        if plan.is_settled() || self.is_deleted {
+            return None;
+        }
+        let mut running = Vec::new();
+        for (task, _) in plan.tasks {
+            if !running.iter().any(|other| task.waits_for(other)) {
+                self.record.begin(&task);
+                running.push(task);
+            }
+        }
+        for task in running.iter().filter(|_| luck != Luck::RequestLost) {
+            let effect = self.perform(task);
+            if luck == Luck::Done {
+                self.is_deleted |= effect == Effect::Deleted;
+                self.record.finish(effect);
+            }
+        }
+        Some(running)
+    }
+
+    /// Runs for `seconds`, or until there is nothing left to do. Returns the tasks in words.
+    pub(super) fn run(&mut self, seconds: usize) -> String {
+        let tasks = std::iter::from_fn(|| self.reconcile(Luck::Done))
+            .take(seconds)
+            .flatten();
+        tasks.map(|task| task.to_string()).collect::<Vec<_>>().join("; ")
+    }
+
+    fn perform(&mut self, task: &Task) -> Effect {
+        let is_cell = self.record.instance.journal;
+        match task {
+            Task::CreateJournal => {
+                assert!(
+                    self.units.values().all(|unit| unit.data.is_empty()),
+                    "a new journal empties the servers"
+                );
+                self.journal.get_or_insert_default();
+            }
+            Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
+                self.apply(site, Some(workload))
+            }
+            Task::Remove { site } => {
+                self.apply(site, None);
+                return Effect::Removed(site.clone());
+            }
+            Task::Revive { site } => {
+                for (name, unit) in self.units.clone() {
+                    if unit.site == *site && unit.life == Life::Ended {
+                        self.start(&name, site);
+                    }
+                }
+            }
+            Task::Restart { site, container, .. } => {
+                let is_alone = self.record.instance.containers.values().sum::<u32>() == 1;
+                assert!(
+                    is_alone || self.serving().as_ref() != Some(container),
+                    "the master is restarted"
+                );
+                self.start(container, site);
+            }
+            Task::Failover { to, .. } | Task::Handover { to, .. } if is_cell => {
+                self.writer = Some(to.container.clone());
+                return Effect::Promoted(to.clone());
+            }
+            Task::Failover { to, .. } => {
+                let had_data = |name| self.units.get(name).is_some_and(|unit| !unit.data.is_empty());
+                let in_sync_has_data = self.record.in_sync.keys().any(had_data);
+                assert!(
+                    had_data(&to.container) || !in_sync_has_data,
+                    "an empty server is promoted"
+                );
+                self.unit(&to.container).follows = None;
+                return Effect::Promoted(to.clone());
+            }
+            Task::Handover { from, to } => {
+                assert_eq!(
+                    self.units[&from.container].data, self.units[&to.container].data,
+                    "a handover loses writes"
+                );
+                self.unit(&from.container).follows = Some(to.container.clone());
+                self.unit(&to.container).follows = None;
+                return Effect::Promoted(to.clone());
+            }
+            Task::Follow { replica, master } => {
+                assert_eq!(
+                    self.serving().as_ref(),
+                    Some(&master.container),
+                    "a server follows a false master"
+                );
+                self.unit(&replica.container).follows = Some(master.container.clone());
+            }
+            Task::Route { master, .. } => self.route = master.clone(),
+            Task::ExportJournal => {
+                self.base = self.journal.clone();
+                return Effect::Exported(LastBase {
+                    place: String::new(),
+                    end: self.end(),
+                });
+            }
+            Task::ExportServer { master } => {
+                self.unit(&master.container).frozen = true;
+                self.base = Some(self.units[&master.container].data.clone());
+                return Effect::Exported(LastBase {
+                    place: String::new(),
+                    end: None,
+                });
+            }
+            Task::Thaw { server } => {
+                self.unit(&server.container).frozen = false;
+                return Effect::Thawed(server.container.clone());
+            }
+            Task::Delete { .. } => {
+                assert!(self.units.is_empty(), "containers are left behind");
+                assert!(
+                    self.journal.is_none() || self.journal.take() == self.base,
+                    "the last base lacks writes"
+                );
+                return Effect::Deleted;
+            }
+        }
+        Effect::None
+    }
+
+    fn apply(&mut self, site: &str, workload: Option<&Workload>) {
+        let names = (0..workload.map_or(0, |workload| workload.containers)).map(|n| match site {
+            "west" => format!("west-{n}"),
+            host => host.to_owned(),
+        });
+        let names: Vec<_> = names.collect();
+        for (name, unit) in self
+            .units
+            .clone()
+            .iter()
+            .filter(|(name, unit)| unit.site == site && !names.contains(name))
+        {
+            let is_master = self
+                .record
+                .master
+                .as_ref()
+                .is_some_and(|master| master.container == *name);
+            let kept = self.journal.clone().or(self.base.clone()).unwrap_or_default();
+            match self.record.is_deleting() {
+                true => assert!(
+                    !is_master || kept.is_superset(&unit.data),
+                    "the last copy is removed"
+                ),
+                false => assert!(
+                    self.serving().is_some_and(|master| master != *name),
+                    "a copy is removed without another master"
+                ),
+            }
+            self.units.remove(name);
+        }
+        self.workloads.remove(site);
+        self.workloads
+            .extend(workload.map(|workload| (site.to_owned(), workload.clone())));
+        for name in names {
+            if !self.units.contains_key(&name) {
+                self.start(&name, site);
+            }
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! A simulated instance on three hosts (`east`) and a Kubernetes cluster (`west`). Each step is a second, and one write.
+
+use crate::declaration::{Declaration, parse};
+use crate::observe::{Journal, Observed, Probe, Role, Seen, SeenSite, SiteState};
+use crate::plan::{Plan, plan};
+use crate::record::{JournalEnd, Record};
+use redoubt_workload::{Container, Deployed, Kind, Status, Workload};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Life {
+    Up,
+    Ended,
+    Hung,
+}
+
+/// A container. Its name is its address too.
+#[derive(Clone, Debug)]
+pub(super) struct Unit {
+    pub(super) site: String,
+    pub(super) kind: Kind,
+    pub(super) life: Life,
+    pub(super) run: u64,
+    pub(super) follows: Option<String>,
+    pub(super) offset: u64,
+    pub(super) data: BTreeSet<u64>,
+    pub(super) frozen: bool,
+}
+
+pub(super) struct World {
+    pub(super) now: u64,
+    pub(super) declaration: Declaration,
+    pub(super) record: Record,
+    pub(super) workloads: BTreeMap<String, Workload>,
+    pub(super) units: BTreeMap<String, Unit>,
+    pub(super) route: String,
+    /// Sites whose agent is dead.
+    pub(super) mute: BTreeSet<String>,
+    /// Sites that only the operator can't reach.
+    pub(super) hidden: BTreeSet<String>,
+    /// Sites that nobody can reach.
+    pub(super) cut: BTreeSet<String>,
+    /// The journal's writes, if it exists.
+    pub(super) journal: Option<BTreeSet<u64>>,
+    pub(super) has_quorum: bool,
+    pub(super) writer: Option<String>,
+    pub(super) base: Option<BTreeSet<u64>>,
+    pub(super) is_deleted: bool,
+    starts: u64,
+    timers: BTreeMap<String, (String, u64)>,
+}
+
+fn declaration(journal: bool, drain: &str, keys: &str) -> Declaration {
+    let text = format!(
+        "replace-after = '100s'
+        clusters.east = {{ hosts = {{ a1 = 'a1:1', a2 = 'a2:1', a3 = 'a3:1' }}, drain = [{drain}] }}
+        clusters.west.kubernetes = {{ namespace = 'redoubt', image = 'redoubt' }}
+        rules.east = {{ master = 'east', replicas = ['west'] }}
+        rules.west = {{ master = 'west', replicas = ['east'] }}
+        instances.orders = {{ journal = {journal}, {keys} }}"
+    );
+    parse(text.as_bytes()).unwrap()
+}
+
+impl World {
+    /// An instance of three containers that is declared, and does not exist yet.
+    pub(super) fn new(journal: bool) -> World {
+        let declaration = declaration(journal, "", "rule = 'east', containers = 3");
+        World {
+            now: 0,
+            record: Record::new(declaration.instances["orders"].clone()),
+            declaration,
+            workloads: BTreeMap::new(),
+            units: BTreeMap::new(),
+            route: String::new(),
+            mute: BTreeSet::new(),
+            hidden: BTreeSet::new(),
+            cut: BTreeSet::new(),
+            journal: None,
+            has_quorum: true,
+            writer: None,
+            base: None,
+            is_deleted: false,
+            starts: 0,
+            timers: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn declare(&mut self, drain: &str, keys: &str) {
+        self.declaration = declaration(self.record.instance.journal, drain, keys);
+    }
+
+    pub(super) fn unit(&mut self, name: &str) -> &mut Unit {
+        self.units.get_mut(name).unwrap()
+    }
+
+    /// Starts a container anew, from its disk.
+    pub(super) fn start(&mut self, name: &str, site: &str) {
+        let data = self.units.remove(name).map(|old| old.data).unwrap_or_default();
+        self.writer.take_if(|writer| writer == name);
+        self.starts += 1;
+        let unit = Unit {
+            site: site.to_owned(),
+            kind: self.workloads[site].kind.clone(),
+            life: Life::Up,
+            run: self.starts,
+            follows: Some("nowhere".to_owned()),
+            offset: 0,
+            data,
+            frozen: false,
+        };
+        self.units.insert(name.to_owned(), unit);
+    }
+
+    fn is_connected(&self, name: &str) -> bool {
+        self.units
+            .get(name)
+            .is_some_and(|unit| unit.life == Life::Up && !self.cut.contains(&unit.site))
+    }
+
+    /// The master that a plain server replicates from.
+    fn source(&self, name: &str) -> Option<&Unit> {
+        let master = self.units[name]
+            .follows
+            .as_deref()
+            .filter(|master| self.is_connected(master) && self.is_connected(name))?;
+        Some(&self.units[master]).filter(|master| master.follows.is_none())
+    }
+
+    /// The container that takes the clients' writes.
+    pub(super) fn serving(&self) -> Option<String> {
+        if self.record.instance.journal {
+            return self.writer.clone();
+        }
+        let name = &self.record.master.as_ref()?.container;
+        (self.is_connected(name) && self.units[name].follows.is_none()).then(|| name.clone())
+    }
+
+    /// Lets a second pass, and plans.
+    pub(super) fn step(&mut self) -> Plan {
+        self.now += 1;
+        let (now, can_write) = (self.now, self.has_quorum && self.journal.is_some());
+        self.writer = self
+            .writer
+            .iter()
+            .chain(self.units.keys())
+            .find(|name| can_write && self.is_connected(name))
+            .cloned();
+        if let Some(name) = self.serving().filter(|name| !self.units[name].frozen) {
+            self.journal.as_mut().map(|journal| journal.insert(now));
+            self.unit(&name).data.insert(now);
+            self.unit(&name).offset += 1;
+        }
+        for name in Vec::from_iter(self.units.keys().cloned()) {
+            if let Some(master) = self.source(&name).cloned() {
+                let unit = self.unit(&name);
+                (unit.data, unit.offset) = (master.data, master.offset);
+            }
+        }
+        let observed = self.observe();
+        self.record.learn(&self.declaration, &observed);
+        plan(&self.declaration, &self.record, &observed)
+    }
+
+    fn lasted(&mut self, key: String, state: String) -> Duration {
+        let same = self.timers.get(&key).filter(|(known, _)| *known == state);
+        let since = same.map_or(self.now, |(_, since)| *since);
+        self.timers.insert(key, (state, since));
+        Duration::from_secs(self.now - since)
+    }
+
+    fn is_silent(&self, site: &str) -> bool {
+        [&self.mute, &self.hidden, &self.cut]
+            .iter()
+            .any(|sites| sites.contains(site))
+    }
+
+    pub(super) fn end(&self) -> Option<JournalEnd> {
+        Some(JournalEnd {
+            cluster: "cluster".to_owned(),
+            offset: self.journal.as_ref()?.len() as u64,
+        })
+    }
+
+    fn observe(&mut self) -> Observed {
+        let mut containers: Vec<_> = self
+            .units
+            .iter()
+            .map(|(name, unit)| self.see(name, unit))
+            .collect();
+        for seen in &mut containers {
+            let state = format!(
+                "{:?} {}",
+                std::mem::discriminant(&seen.role),
+                seen.container.incarnation
+            );
+            seen.lasted = self.lasted(seen.name().to_owned(), state);
+        }
+        let mut sites = BTreeMap::new();
+        for site in Vec::from_iter(self.declaration.sites.keys().cloned()) {
+            let state = match self.workloads.get(&site) {
+                _ if self.is_silent(&site) => SiteState::Silent("timeout".to_owned()),
+                None => SiteState::Empty,
+                Some(workload) => SiteState::Has(Box::new(Deployed {
+                    workload: workload.clone(),
+                    removing: false,
+                    route: (site == "west").then(|| self.route.clone()),
+                    containers: containers
+                        .iter()
+                        .filter(|seen| seen.site == site)
+                        .map(|seen| seen.container.clone())
+                        .collect(),
+                })),
+            };
+            let lasted = self.lasted(format!("site {site}"), self.is_silent(&site).to_string());
+            sites.insert(
+                site,
+                SeenSite {
+                    state,
+                    lasted,
+                    load: 0,
+                },
+            );
+        }
+        let journal = match self.end() {
+            _ if !self.record.instance.journal => Journal::Unused,
+            _ if !self.has_quorum => Journal::Unavailable("no quorum".to_owned()),
+            Some(end) => Journal::Found {
+                writer: self.writer.clone(),
+                end,
+            },
+            None => Journal::Missing,
+        };
+        Observed {
+            sites,
+            containers,
+            journal,
+            endpoints: Vec::new(),
+            watched: Duration::from_secs(self.now),
+        }
+    }
+
+    fn see(&self, name: &str, unit: &Unit) -> Seen {
+        let is_cell = self.record.instance.journal;
+        let answers = !is_cell && self.is_connected(name) && !self.hidden.contains(&unit.site);
+        let probe = answers.then(|| Probe {
+            run_id: format!("{name} {}", unit.run),
+            follows: unit.follows.clone(),
+            hears_master: self.source(name).is_some(),
+            offset: unit.offset,
+            keys: unit.data.len() as u64,
+            is_loading: false,
+        });
+        let role = match &probe {
+            Some(probe) => probe.role(
+                self.record
+                    .master
+                    .as_ref()
+                    .and_then(|master| master.address.as_deref()),
+            ),
+            None if is_cell && !(self.has_quorum && self.journal.is_some()) => {
+                Role::Unready("unknown".to_owned())
+            }
+            None if self.writer.as_deref() == Some(name) => Role::Master,
+            None if is_cell && self.is_connected(name) => Role::Replica { offset: 0 },
+            None => Role::Silent("timeout".to_owned()),
+        };
+        let container = Container {
+            name: name.to_owned(),
+            incarnation: unit.run.to_string(),
+            address: Some(name.to_owned()),
+            status: if unit.life == Life::Ended {
+                Status::Ended("killed".to_owned())
+            } else {
+                Status::Running
+            },
+            outdated: unit.kind != self.workloads[&unit.site].kind,
+            has_data: false,
+        };
+        Seen {
+            site: unit.site.clone(),
+            container,
+            is_reported: !self.is_silent(&unit.site),
+            role,
+            lasted: Duration::ZERO,
+            probe,
+        }
+    }
+}

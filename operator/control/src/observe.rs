@@ -93,6 +93,8 @@ pub(crate) struct Probe {
     pub(crate) keys: u64,
     /// While it loads a dataset, its offset and keys mean nothing.
     pub(crate) is_loading: bool,
+    /// Whether it is rewriting its append-only file. After a full sync, its disk has the earlier dataset until then.
+    pub(crate) is_saving: bool,
 }
 
 impl Probe {

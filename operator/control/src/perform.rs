@@ -90,15 +90,17 @@ impl Job {
     async fn send(&self, name: String, weight: Weight, action: Action) -> Result<Outcome, Failure> {
         let site = self.context.fleet.site(&name);
         let site = site.ok_or_else(|| Failure::Refused(format!("{name} is no longer declared")))?;
+        self.check_lease()?;
         site.perform(self.token, weight, &action).await?;
         let text = format!("{name} has accepted it");
         match action {
+            Action::Apply(_) => done(text, Effect::Deployed(name)),
             Action::Remove { .. } => done(text, Effect::Removed(name)),
             _ => done(text, Effect::None),
         }
     }
 
-    /// Sites refuse a deposed operator by its token. Servers and the catalog can't, so the operator checks itself before each command.
+    /// Only a site that has heard from a later operator refuses a deposed one. So the operator checks itself before each command.
     fn check_lease(&self) -> Result<(), Failure> {
         match self.ledger.lease.is_valid() {
             true => Ok(()),

@@ -28,6 +28,8 @@ struct Reconciler {
     backoff: Backoff,
     /// When a task last ended. Earlier observations don't count.
     acted_at: BootTime,
+    /// Whether a failover of plain servers was planned since the master last served.
+    saw_failure: bool,
 }
 
 struct Running {
@@ -43,6 +45,7 @@ pub(crate) async fn run(context: Arc<Context>, ledger: Arc<Ledger>, record: Reco
         observer: Observer::new(&context, &record.instance),
         running: Vec::new(),
         backoff: Backoff::default(),
+        saw_failure: false,
         acted_at: context.env.now(),
         context,
         ledger,
@@ -99,6 +102,7 @@ impl Reconciler {
         }
         let before = self.record.clone();
         self.record.learn(&declaration, observed);
+        self.saw_failure &= observed.master(&self.record).is_none();
         if self.record != before {
             self.ledger
                 .commit(put_record(&self.name, Some(&self.record))?)
@@ -110,6 +114,16 @@ impl Reconciler {
     async fn begin(&mut self, plan: Plan) -> Result<(), String> {
         if plan.is_settled() {
             self.backoff = Backoff::default();
+        }
+        // Offsets compare only if all were read after the master had stopped. So look again before choosing.
+        let sees_failure = !self.record.instance.journal
+            && plan
+                .tasks
+                .iter()
+                .any(|(task, _)| matches!(task, Task::Failover { .. }));
+        if sees_failure && !self.saw_failure {
+            (self.saw_failure, self.acted_at) = (true, self.context.env.now());
+            return Ok(());
         }
         let hung_after = self.context.declaration().patience.hung;
         for (task, why) in plan.tasks {

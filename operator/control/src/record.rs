@@ -12,6 +12,10 @@ pub(crate) struct Record {
     pub(crate) instance: Instance,
     /// The sites that have containers, or may have.
     pub(crate) sites: BTreeSet<String>,
+    /// The sites where a request to remove containers may still arrive. A later deployment voids it, by its token.
+    pub(crate) condemned: BTreeSet<String>,
+    /// The sites whose plain servers turned up with data after the master was chosen. They may have the real dataset.
+    pub(crate) strangers: BTreeSet<String>,
     /// Whether the instance may hold data. It is then never given a new journal, nor removed without a last base.
     pub(crate) holds_data: bool,
     /// The master. For cells it trails the journal's writer; for plain servers it is the authority.
@@ -44,6 +48,8 @@ impl Record {
         Record {
             instance,
             sites: BTreeSet::new(),
+            condemned: BTreeSet::new(),
+            strangers: BTreeSet::new(),
             holds_data: false,
             master: None,
             in_sync: BTreeMap::new(),
@@ -60,12 +66,7 @@ impl Record {
         }
         self.instance.delete = declared.is_some_and(|declared| declared.delete);
         self.sites.retain(|site| declaration.sites.contains_key(site));
-        for (name, site) in &observed.sites {
-            if site.deployed().is_some_and(|deployed| !deployed.removing) {
-                // Containers that no task of this record made may hold anything.
-                self.holds_data |= self.sites.insert(name.clone());
-            }
-        }
+        self.learn_sites(observed);
         if let Journal::Found { writer, end } = &observed.journal {
             self.holds_data = true;
             self.base
@@ -94,10 +95,34 @@ impl Record {
         }
     }
 
+    fn learn_sites(&mut self, observed: &Observed) {
+        for (name, site) in &observed.sites {
+            // Containers that no task of this record made may hold anything.
+            if site.deployed().is_some_and(|deployed| !deployed.removing) && self.sites.insert(name.clone()) {
+                self.holds_data = true;
+                if !self.instance.journal && self.master.is_some() {
+                    self.strangers.insert(name.clone());
+                }
+            }
+            let mut containers = observed.containers.iter().filter(|seen| seen.site == *name);
+            if !site.is_silent()
+                && containers
+                    .all(|seen| seen.is_replica() || seen.loaded().is_some_and(|probe| probe.keys == 0))
+            {
+                self.strangers.remove(name);
+            }
+        }
+        let master = self.master.as_ref().map(|master| &master.site);
+        self.strangers
+            .retain(|site| self.sites.contains(site) && Some(site) != master);
+        self.condemned.retain(|site| self.sites.contains(site));
+    }
+
     /// Notes what a task may do, before it does anything.
     pub(crate) fn begin(&mut self, task: &Task) {
         match task {
-            Task::Deploy { site, .. } | Task::Shrink { site, .. } => drop(self.sites.insert(site.clone())),
+            Task::Deploy { site, .. } => drop(self.sites.insert(site.clone())),
+            Task::Shrink { site, .. } | Task::Remove { site } => drop(self.condemned.insert(site.clone())),
             Task::Failover { .. } => self.holds_data = true,
             Task::ExportServer { master } => drop(self.frozen.insert(master.container.clone())),
             _ => {}
@@ -111,8 +136,9 @@ impl Record {
                 self.in_sync.remove(&master.container);
                 self.master = Some(master);
             }
+            Effect::Deployed(site) => drop(self.condemned.remove(&site)),
             Effect::Removed(site) => drop(self.sites.remove(&site)),
-            Effect::Exported(base) => self.base = Some(base),
+            Effect::Exported(base) => self.base = Some(base).filter(|_| self.instance.delete),
             Effect::Thawed(container) => drop(self.frozen.remove(&container)),
             Effect::None | Effect::Deleted => {}
         }

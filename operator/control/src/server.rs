@@ -114,6 +114,9 @@ fn probe(text: &[u8]) -> Result<Probe, String> {
                 .is_some_and(|seconds| seconds <= HEARD_SECONDS_MAX),
         offset: replication.offset.get(),
         keys: keys.sum(),
+        is_saving: ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
+            .iter()
+            .any(|field| info.number(field) == Some(1)),
         is_loading: info.number("loading") == Some(1),
     })
 }
@@ -135,15 +138,16 @@ impl Connection {
     }
 
     pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {
-        self.send(command).await?;
+        self.send(&[command]).await?;
+        self.answer(command[0]).await
+    }
+
+    pub(crate) async fn answer(&mut self, command: &str) -> Result<Value, Failure> {
         loop {
             if let Some((answer, used)) = parse_frame(&self.input).map_err(transient)? {
                 self.input.advance(used);
                 return match answer.as_error() {
-                    Some(error) => Err(Failure::Refused(format!(
-                        "it answers {} with {error}",
-                        command[0]
-                    ))),
+                    Some(error) => Err(Failure::Refused(format!("it answers {command} with {error}"))),
                     None => Ok(answer),
                 };
             }
@@ -154,12 +158,15 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn send(&mut self, command: &[&str]) -> Result<(), Failure> {
+    /// Sends the commands in one write, so that the server runs nothing between them.
+    pub(crate) async fn send(&mut self, commands: &[&[&str]]) -> Result<(), Failure> {
         let mut request = BytesMut::new();
-        encode_command(
-            &command.iter().map(|word| word.as_bytes()).collect::<Vec<_>>(),
-            &mut request,
-        );
+        for command in commands {
+            encode_command(
+                &Vec::from_iter(command.iter().map(|word| word.as_bytes())),
+                &mut request,
+            );
+        }
         self.conn.write_all(&request).await.map_err(transient)
     }
 

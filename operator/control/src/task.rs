@@ -99,6 +99,7 @@ impl Target {
 pub(crate) enum Effect {
     None,
     Promoted(Target),
+    Deployed(String),
     Removed(String),
     Exported(LastBase),
     Thawed(String),

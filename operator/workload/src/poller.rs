@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How long [`Poller::latest`] waits if the last answer is too old.
+/// How long [`Poller::latest`] waits for one answer, in all its calls together.
 const WAIT: Duration = Duration::from_millis(300);
 /// How long an answer counts after it has arrived.
 pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
@@ -17,6 +17,8 @@ pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
 pub struct Poller<T> {
     env: Env,
     latest: watch::Receiver<Option<Poll<T>>>,
+    /// When the question was asked that is still open.
+    open_since: watch::Receiver<Option<BootTime>>,
     hurry: Arc<Notify>,
     _polling: Arc<Task<()>>,
 }
@@ -34,12 +36,15 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
         A: Future<Output = Result<T, Failure>> + Send,
     {
         let (sender, latest) = watch::channel(None);
+        let (opened, open_since) = watch::channel(None);
         let hurry = Arc::new(Notify::new());
         let (clock, hurried) = (env.clone(), Arc::clone(&hurry));
         let polling = env.spawn(async move {
             loop {
                 let asked = clock.now();
+                opened.send_replace(Some(asked));
                 let answer = ask().await;
+                opened.send_replace(None);
                 sender.send_replace(Some(Poll {
                     asked,
                     answered: clock.now(),
@@ -51,6 +56,7 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
         Poller {
             env: env.clone(),
             latest,
+            open_since,
             hurry,
             _polling: Arc::new(polling),
         }
@@ -76,7 +82,14 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
         if !is_new(&latest.borrow()) {
             self.hurry.notify_one();
         }
-        if let Ok(Ok(poll)) = self.env.timeout(WAIT, latest.wait_for(is_new)).await
+        let waited = self
+            .open_since
+            .borrow()
+            .map_or(Duration::ZERO, |asked| self.env.now().since(asked));
+        if let Ok(Ok(poll)) = self
+            .env
+            .timeout(WAIT.saturating_sub(waited), latest.wait_for(is_new))
+            .await
             && let Some(poll) = poll.as_ref()
             && (poll.answer.is_err() || self.env.now().since(poll.answered) < ANSWER_LIFE)
         {

@@ -16,6 +16,7 @@ use std::time::Duration;
 /// How long a handover may pause writes while the replica catches up.
 const CATCH_UP: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_millis(20);
+const DISCONNECT_CLIENTS: &[&str] = &["CLIENT", "KILL", "TYPE", "normal"];
 /// A master that demands more replicas than it can have refuses writes, and still serves a full sync.
 const FROZEN: [(&str, &str); 2] = [
     ("min-replicas-to-write", "1000000"),
@@ -57,13 +58,19 @@ pub(super) async fn follow(job: &Job, replica: &Target, master: &Target) -> Resu
 
 async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Result<(), Failure> {
     let (mut server, info) = connect(job, target).await?;
-    // A master whose successor died during a handover waits for ever, and refuses REPLICAOF.
+    let replicaof = ["REPLICAOF", host, port];
+    let mut commands = vec![&replicaof[..]];
+    // A master whose successor died during a handover waits for ever, and refuses REPLICAOF. The abort resumes its paused clients, so
+    // it must be a replica before it serves them.
     if is_handing_over(&info) {
-        server.call(&["FAILOVER", "ABORT"]).await?;
+        commands.insert(0, &["FAILOVER", "ABORT"]);
     }
-    server.call(&["REPLICAOF", host, port]).await?;
-    if is_master(&info) && port != "ONE" {
-        server.call(&["CLIENT", "KILL", "TYPE", "normal"]).await?;
+    if port != "ONE" && (is_master(&info) || is_handing_over(&info)) {
+        commands.push(DISCONNECT_CLIENTS);
+    }
+    server.send(&commands).await?;
+    for command in commands {
+        server.answer(command[0]).await?;
     }
     Ok(())
 }
@@ -93,7 +100,7 @@ pub(super) async fn hand_over(job: &Job, from: &Target, to: Target) -> Result<Ou
                 to.container
             )));
         }
-        old.call(&["CLIENT", "KILL", "TYPE", "normal"]).await
+        old.call(DISCONNECT_CLIENTS).await
     };
     let command = command(Weight::High, from, "hand over").lasting(CATCH_UP).once();
     job.context.executor.run(command, hand_over).await?;
@@ -130,7 +137,7 @@ async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), 
             files.open(partial, Mode::CreateNew)
         })
         .await?;
-    server.send(&["SYNC"]).await?;
+    server.send(&[&["SYNC"]]).await?;
     let (mut transfer, mut written) = (Transfer::default(), 0);
     while !transfer.is_whole() {
         let chunk = server.next_chunk(&context.env, &mut transfer).await?;

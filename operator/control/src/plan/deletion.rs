@@ -59,6 +59,9 @@ pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why:
         (SiteState::Silent(error), true) => plan.wait(format!(
             "{name} has containers to remove, and does not answer: {error}"
         )),
+        _ if now.record.strangers.contains(name) => plan.wait(format!(
+            "{name} keeps its containers, since they have data of unknown origin"
+        )),
         // Even from a site that looks empty: the task's token stops a deployment that is still on its way.
         (_, true) => plan.add(
             Task::Remove {

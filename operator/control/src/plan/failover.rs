@@ -1,7 +1,7 @@
 //! Decides that a master has failed, and chooses its successor.
 
 use super::{Plan, Situation};
-use crate::observe::{Journal, Probe, Role, Seen};
+use crate::observe::{Journal, Probe, Role, Seen, SeenSite};
 use crate::task::{Target, Task};
 use std::cmp::Reverse;
 
@@ -20,6 +20,19 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
         }
     };
     match choice {
+        Ok((to, why)) if !now.record.instance.journal && now.record.condemned.contains(&to.site) => {
+            let why = format!("{why}; the removal of {} must be called off first", to.name());
+            match now.observed.sites.get(&to.site).and_then(SeenSite::deployed) {
+                Some(deployed) => plan.add(
+                    Task::Deploy {
+                        site: to.site.clone(),
+                        workload: deployed.workload.clone(),
+                    },
+                    why,
+                ),
+                None => plan.wait(why),
+            }
+        }
         Ok((to, why)) => plan.add(
             Task::Failover {
                 from: from.cloned(),
@@ -78,6 +91,16 @@ fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
         }
         Some(_) => return Err(format!("the master {name} is not seen to serve")),
     };
+    // A handover has taken effect, and its answer was lost.
+    let followed = old
+        .and_then(Seen::loaded)
+        .filter(|old| old.hears_master)
+        .and_then(|old| old.follows.as_ref());
+    let is_successor =
+        |seen: &&Seen| seen.role == Role::Master && seen.container.address.as_ref() == followed;
+    if let Some(seen) = now.observed.containers.iter().find(is_successor) {
+        return Ok((seen, format!("the master {name} has handed over")));
+    }
     // A replica that has only just fallen silent may hold the most.
     let is_late = |seen: &&Seen| seen.probe.is_none() && !seen.has_ended() && seen.lasted < now.patience.down;
     if let Some(late) = now

@@ -35,6 +35,9 @@ pub(super) fn place<'a>(
         hosts.rotate_left(first);
         hosts.sort_by_key(|(name, seen)| {
             let is_lost = seen.is_silent() && seen.lasted >= declaration.patience.replace;
+            // One late answer must not move a container.
+            let is_down = seen.is_silent()
+                && (!record.sites.contains(*name) || seen.lasted >= declaration.patience.down);
             let has_master = record.master.as_ref().is_some_and(|master| master.site == **name);
             let has_replica = observed
                 .containers
@@ -43,7 +46,7 @@ pub(super) fn place<'a>(
             (
                 is_lost,
                 !record.sites.contains(*name),
-                seen.is_silent(),
+                is_down,
                 !has_master,
                 !has_replica,
                 seen.load,

@@ -46,6 +46,14 @@ fn connect(now: &Situation<'_>, master: &Target, plan: &mut Plan) {
         .filter(|seen| seen.run_id() != master.run_id.as_ref())
     {
         let why = match seen.loaded().map(|probe| &probe.follows) {
+            _ if now.record.strangers.contains(&seen.site) => {
+                plan.wait(format!(
+                    "{} has data of unknown origin: save it, then make the server a replica of {} yourself",
+                    seen.name(),
+                    master.container
+                ));
+                continue;
+            }
             Some(None) => "it is a second master, and loses the writes that only it has",
             Some(follows) if *follows != master.address => "it does not follow the master",
             _ => continue,
@@ -101,6 +109,8 @@ fn deploy(now: &Situation<'_>, site: &str, count: u32, plan: &mut Plan) {
                     task(wanted),
                     "the declaration or the journal's members have changed",
                 );
+            } else if now.record.condemned.contains(site) {
+                plan.add(task(wanted), "an unanswered removal must not take effect later");
             }
         }
     }
@@ -127,7 +137,7 @@ fn restart(now: &Situation<'_>, seen: &Seen, plan: &mut Plan) {
             why,
         ),
         (Status::Running, Role::Silent(why))
-            if lasted >= now.patience.hung && !is_heard_master(now, seen) =>
+            if lasted >= now.patience.hung && is_silence_proof(now, seen) =>
         {
             plan.add(restart_task(seen, Cause::Hung), format!("it hangs: {why}"));
         }
@@ -151,14 +161,17 @@ fn may_mend_by_settings(now: &Situation<'_>, seen: &Seen, lasted: Duration) -> b
         && (seen.has_ended() || lasted >= now.patience.down)
 }
 
-/// Whether it is a plain master that only the operator can't reach.
-fn is_heard_master(now: &Situation<'_>, seen: &Seen) -> bool {
+/// Whether silence shows that the container hangs. A plain server may just be out of this operator's reach, and could then not be
+/// promoted again after a restart.
+fn is_silence_proof(now: &Situation<'_>, seen: &Seen) -> bool {
+    let all = || now.observed.containers.iter();
     let is_master = now
         .record
         .master
         .as_ref()
         .is_some_and(|master| master.container == seen.name());
-    is_master && !now.record.instance.journal && now.observed.containers.iter().any(Seen::is_replica)
+    now.record.instance.journal
+        || all().any(|other| other.probe.is_some()) && !(is_master && all().any(Seen::is_replica))
 }
 
 pub(super) fn restart_task(seen: &Seen, cause: Cause) -> Task {

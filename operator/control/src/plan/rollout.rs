@@ -6,6 +6,7 @@ use super::repair::restart_task;
 use super::{Plan, Situation};
 use crate::observe::Seen;
 use crate::task::{Cause, Target, Task};
+use redoubt_workload::ANSWER_LIFE;
 use std::time::Duration;
 
 pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
@@ -25,13 +26,23 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
         && staying.len() == now.record.instance.containers.values().sum::<u32>() as usize;
     let standbys: Vec<_> = staying.into_iter().filter(|seen| seen.is_replica()).collect();
     let outdated = standbys.iter().find(|seen| seen.container.outdated);
-    let is_masters_turn = is_complete && outdated.is_none() && master.container.outdated;
+    // Just after a restart, the report that a replica is well may be its predecessor's.
+    let is_steady = standbys.iter().all(|seen| seen.lasted >= ANSWER_LIFE);
+    let is_masters_turn = is_complete && is_steady && outdated.is_none() && master.container.outdated;
 
     move_master(now, master, &standbys, is_masters_turn, plan);
     if !is_complete {
         return;
     }
-    if let Some(seen) = outdated {
+    if let Some(seen) = outdated
+        .or(Some(&master).filter(|master| master.container.outdated))
+        .filter(|_| !is_steady)
+    {
+        plan.wait(format!(
+            "{} has earlier settings, and is restarted once the replicas have been well for a moment",
+            seen.name()
+        ));
+    } else if let Some(seen) = outdated {
         plan.add(restart_task(seen, Cause::Outdated), "it has earlier settings");
     } else if is_masters_turn && standbys.is_empty() {
         plan.add(
@@ -49,6 +60,9 @@ fn move_master(now: &Situation<'_>, master: &Seen, standbys: &[&Seen], is_outdat
     let site = now.observed.sites.get(&master.site);
     let lacks_agent = site.is_some_and(|site| site.is_silent() && site.lasted >= now.patience.down);
     let mut candidates = standbys.to_vec();
+    candidates.retain(|seen| {
+        !now.record.condemned.contains(&seen.site) && seen.probe.as_ref().is_none_or(|probe| !probe.is_saving)
+    });
     let why = if !now.is_wanted(master) {
         format!("the master {name} is to be removed")
     } else if lacks_agent && !instance.server.addresses.is_empty() {

@@ -108,6 +108,12 @@ fn design_1_rows_for_plain_servers() {
         ("a deletion", |w| w.declare("", DELETE), 99,
             "stop writes on a1 and export a last base; remove the containers from a1; \
              remove the containers from a2; remove the containers from west; delete the instance"),
+        ("the operator reaches no server", |w| w.units.values_mut().for_each(|unit| unit.life = Life::Hung), 999, ""),
+        ("the successor's removal may still arrive",
+            |w| { w.record.condemned.insert("a2".to_owned()); wipe(w, "a1") }, 2,
+            "deploy 1 container to a2; demote a1, promote a2"),
+        ("a master with unknown data turns up",
+            |w| { w.record.sites.remove("a2"); w.unit("a2").follows = None }, 999, ""),
         ("a deletion fails, and is called off",
             |w| { w.declare("", DELETE); w.reconcile(Luck::AnswerLost); w.declare("", "rule = 'east', containers = 3") }, 99,
             "allow writes on a1 again"),
@@ -177,6 +183,10 @@ proptest! {
         let mut world = World::new(journal);
         for happening in history.into_iter().chain([Happening::Heal]) {
             happen(&mut world, happening);
+        }
+        // Plain servers that all hang need a person: they look like a firewall.
+        if !journal && world.units.values().all(|unit| unit.life == Life::Hung) {
+            happen(&mut world, Happening::Fail(0, Life::Ended));
         }
         let tasks = world.run(300);
         assert!(world.reconcile(Luck::Done).is_none(), "{:?} after {tasks}", world.step());

@@ -56,7 +56,8 @@ impl World {
                 self.journal.get_or_insert_default();
             }
             Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
-                self.apply(site, Some(workload))
+                self.apply(site, Some(workload));
+                return Effect::Deployed(site.clone());
             }
             Task::Remove { site } => {
                 self.apply(site, None);

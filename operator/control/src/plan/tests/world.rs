@@ -251,6 +251,7 @@ impl World {
             offset: unit.offset,
             keys: unit.data.len() as u64,
             is_loading: false,
+            is_saving: false,
         });
         let role = match &probe {
             Some(probe) => probe.role(

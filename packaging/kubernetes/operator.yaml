@@ -29,7 +29,7 @@ spec:
       containers:
         - name: operator
           image: redoubt:0.1.0
-          command: [redoubt-operator]
+          command: [redoubt-operator, "--metrics=0.0.0.0:9131"]
           # These are variables, so that `kubectl exec ... redoubt-operator plan` has them too.
           env:
             - name: REDOUBT_OPERATOR_NAME
@@ -41,7 +41,6 @@ spec:
             - {name: REDOUBT_OPERATOR_DECLARATION, value: /etc/redoubt/operator/declaration.toml}
             - {name: REDOUBT_OPERATOR_SECRETS_DIR, value: /etc/redoubt/passwords}
             - {name: REDOUBT_OPERATOR_BASES_DIR, value: /var/lib/redoubt}
-            - {name: REDOUBT_METRICS, value: "0.0.0.0:9131"}
             - {name: REDOUBT_CLUSTER_CA, value: /etc/redoubt/tls/ca.pem}
             - {name: REDOUBT_CLUSTER_CERT, value: /etc/redoubt/tls/cert.pem}
             - {name: REDOUBT_CLUSTER_KEY, value: /etc/redoubt/tls/key.pem}

@@ -2,11 +2,13 @@
 
 use super::cluster::Cluster;
 use super::{enter, shell, text, until};
+use crate::lab::PATIENCE;
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
 use redoubt_kubernetes::KubernetesSite;
-use redoubt_workload::{Action, Container, Site, Status, Token};
+use redoubt_tests::eventually;
+use redoubt_workload::{Action, Container, Deployed, Site, Status, Token};
 use serde_json::{Value, from_value, json};
 use std::sync::Arc;
 
@@ -133,7 +135,7 @@ struct Test {
 
 impl Test {
     async fn the_highest_token_wins_a_race(&self) {
-        assert_eq!(self.site.observe().await, Ok(Vec::new()));
+        assert_eq!(self.observe().await, []);
         let racers = [3, 6, 1, 5, 2, 4].map(|task| self.perform(task, apply("cache", task, 6379)));
         for outcome in join_all(racers).await {
             assert!(
@@ -146,7 +148,7 @@ impl Test {
         }
         assert_eq!(self.containers().await.len(), 6);
         self.perform(10, apply("cache", 2, 6379)).await.unwrap();
-        let seen = self.site.observe().await.unwrap();
+        let seen = self.observe().await;
         assert_eq!(json!({ "apply": seen[0].workload }), apply("cache", 2, 6379));
     }
 
@@ -189,7 +191,7 @@ impl Test {
             ),
             (11, other("new", "node", json!({ "listen": "a:1" })), "Helm chart"),
         ];
-        let before = self.site.observe().await;
+        let before = self.observe().await;
         for (task, action, reason) in rows {
             assert_refused(self.perform(task, action).await, reason);
         }
@@ -198,11 +200,16 @@ impl Test {
             self.site.perform(Token::NONE, Weight::Normal, &create).await,
             "lease",
         );
-        assert_refused(
-            site(&self.cluster, "west", "1Gi").observe().await.map(drop),
-            "its own namespace",
-        );
-        assert_eq!(self.site.observe().await, before);
+        let west = site(&self.cluster, "west", "1Gi");
+        let is_answer = |seen: &Result<_, _>| !matches!(seen, Err(Failure::Transient(_)));
+        let seen = until(
+            "another site's observation",
+            async || west.observe().await,
+            is_answer,
+        )
+        .await;
+        assert_refused(seen.map(drop), "its own namespace");
+        assert_eq!(self.observe().await, before);
     }
 
     async fn the_schema_refuses_wrong_resources(&self) {
@@ -322,7 +329,7 @@ impl Test {
         let admin = &self.cluster.admin;
         // No controller runs. The finalizer keeps the work for the next one.
         self.perform(51, remove("cache")).await.unwrap();
-        assert!(self.site.observe().await.unwrap()[0].removing);
+        assert!(self.observe().await[0].removing);
         let controller = control(&self.site);
         admin.assert_removed("cache").await;
         controller.abort();
@@ -333,7 +340,7 @@ impl Test {
         let placeholder = json!({ "apiVersion": "redoubt.io/v1", "kind": "RedoubtWorkload", "metadata": { "name": "cache" } });
         admin.post("redoubtworkloads", placeholder).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
-        assert_eq!(self.site.observe().await, Ok(Vec::new()));
+        assert_eq!(self.observe().await, []);
         control(&self.site);
         admin.assert_removed("cache").await;
 
@@ -351,8 +358,13 @@ impl Test {
             .await
     }
 
+    /// The first answer. An observation has one try, which may time out on a starved machine.
+    async fn observe(&self) -> Vec<Deployed> {
+        eventually("an observation", PATIENCE, || self.site.observe()).await
+    }
+
     async fn containers(&self) -> Vec<Container> {
-        self.site.observe().await.unwrap().remove(0).containers
+        self.observe().await.remove(0).containers
     }
 
     /// Waits until the first container answers, in another incarnation than `former`.

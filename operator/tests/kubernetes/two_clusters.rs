@@ -108,7 +108,7 @@ impl Test {
                 protects,
             )
             .await;
-        self.count_in_cache(&self.east, 1).await;
+        self.count_in_cache(1).await;
     }
 
     async fn killed_and_hung_pods_come_back(&self, clients: &Tokens) {
@@ -132,7 +132,7 @@ impl Test {
 
     async fn the_west_takes_over_from_the_lost_east(&self, clients: &Tokens) {
         let pods = ["orders-0", "cache-0", "redoubt-east-journal-0"];
-        self.count_in_cache(&self.east, 2).await;
+        self.count_in_cache(2).await;
         for pod in pods {
             self.east.kubelet.lose(pod).await;
         }
@@ -156,7 +156,7 @@ impl Test {
                 .unwrap();
         }
         self.settled().await;
-        self.count_in_cache(&self.east, 4).await;
+        self.count_in_cache(4).await;
         let endpoints = async || self.west.admin.endpoints("cache").await.unwrap();
         until("no route to the replica", endpoints, Vec::is_empty).await;
         self.assert_event("orders", "failover").await;
@@ -228,7 +228,7 @@ impl Test {
             .await;
         self.settled().await;
         assert_eq!(pods(&self.east).await, before);
-        self.count_in_cache(&self.east, 6).await;
+        self.count_in_cache(6).await;
     }
 
     async fn new_settings_replace_the_pods(&self, clients: &Tokens) {
@@ -347,9 +347,11 @@ impl Test {
 
     /// Connects to the endpoint of an instance's Service.
     async fn connect(&self, cluster: &Cluster, instance: &str) -> MultiplexedConnection {
+        let pod = cluster.admin.get(&format!("pods/{instance}-0")).await.unwrap();
+        let host = format!("{}:", text(&pod["status"]["podIP"]));
         let endpoints = async || cluster.admin.endpoints(instance).await.unwrap();
         let found = until(&format!("an endpoint of {instance}"), endpoints, |found| {
-            found.len() == 1
+            found.len() == 1 && found[0].starts_with(&host)
         })
         .await;
         let client = redis::Client::open(format!("redis://{}", found[0])).unwrap();
@@ -365,8 +367,8 @@ impl Test {
     }
 
     /// Increments a counter in the plain instance, and waits until the replica has it too.
-    async fn count_in_cache(&self, cluster: &Cluster, expected: u32) {
-        let mut cache = self.connect(cluster, "cache").await;
+    async fn count_in_cache(&self, expected: u32) {
+        let mut cache = self.connect(&self.east, "cache").await;
         assert_eq!(cache.incr("count", 1).await, Ok(expected));
         let replicas = redis::cmd("WAIT")
             .arg(1)

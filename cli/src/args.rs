@@ -23,6 +23,7 @@ use redoubt_replay::Moment;
 use redoubt_replay::sink::{Endpoint, EndpointError};
 use redoubt_security::ClusterTls;
 use redoubt_types::{ClusterId, JournalName, Offset, Txid, WallTime};
+use std::ffi::OsString;
 use std::net::Ipv6Addr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -227,6 +228,11 @@ pub(crate) enum Command {
     /// --cluster-key key.pem there. Run again, it makes new ones by the same authority: for further hosts, or in the place of those that
     /// end soon. ca-key.pem signs; no program needs it.
     Certs(Certs),
+    /// Run redoubt-operator: `redoubt operator plan` shows what it would do, and why.
+    Operator {
+        /// Passed on unchanged. `redoubt operator --help` lists them.
+        arguments: Vec<OsString>,
+    },
     /// Run a whole cluster on this machine.
     Dev {
         #[command(subcommand)]

@@ -16,6 +16,7 @@ mod failover;
 mod failure;
 mod journal;
 mod member;
+mod operator;
 mod output;
 mod plain_files;
 mod quote;
@@ -39,6 +40,9 @@ use tracing_subscriber::EnvFilter;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
+    if let Some(arguments) = operator::arguments(std::env::args_os().skip(1).collect()) {
+        return report(&operator::execute(&arguments));
+    }
     let (args, _) = match redoubt_config::arguments::<Args>(Program::Cli) {
         Ok(given) => given,
         Err(exit) => return exit,
@@ -62,11 +66,13 @@ async fn main() -> ExitCode {
     };
     match run.await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            output::note(&format!("redoubt: {failure}"));
-            failure.exit_code()
-        }
+        Err(failure) => report(&failure),
     }
+}
+
+fn report(failure: &Failure) -> ExitCode {
+    output::note(&format!("redoubt: {failure}"));
+    failure.exit_code()
 }
 
 fn client(env: &Env, journal: Journal) -> Client {
@@ -197,6 +203,7 @@ async fn run(env: &Env, command: Command) -> Result<(), Failure> {
             ArchiveCommand::List { of } => archive::list(of).await,
             ArchiveCommand::Verify { of } => archive::verify(env, of).await,
         },
+        Command::Operator { arguments } => Err(operator::execute(&arguments)),
         Command::Certs(certs) => certs::make(env, &certs),
         Command::Dev { command } => match command {
             DevCommand::Up(up) => dev::up::up(env, up.into_options()).await,

@@ -16,6 +16,8 @@ import tempfile
 from pathlib import Path
 
 PROGRAMS = ("redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay")
+# Earlier releases lack these.
+LATER_PROGRAMS = ("redoubt-agent", "redoubt-operator")
 ADDRESS = "127.0.0.1:1"
 # The type of a flag is the subset of these values that it accepts.
 SAMPLES = (
@@ -70,11 +72,11 @@ class Command:
 
 
 def facts(bin_dir, source_dir):
-    for program in PROGRAMS:
+    for program in (*PROGRAMS, *(name for name in LATER_PROGRAMS if Path(bin_dir, name).exists())):
         yield from _facts_of(Command(bin_dir, program))
-    for crate in sorted(Path(source_dir).iterdir()):
+    for crate in sorted([*Path(source_dir).iterdir(), *Path(source_dir).glob("operator/*")]):
         if crate.name not in ("tests", "benches", "fuzz"):
-            yield from (f"reads {crate.name}: {variable}" for variable in _read_directly(crate))
+            yield from (f"reads {crate.relative_to(source_dir)}: {variable}" for variable in _read_directly(crate))
 
 
 def breaks(released, bin_dir, source_dir):

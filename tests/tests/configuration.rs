@@ -11,10 +11,12 @@ use tokio::process::Command;
 const WRITE: &str = "REDOUBT_WRITE_DOCS";
 
 /// The programs, with their tables.
-const PROGRAMS: [(&str, &str); 4] = [
+const PROGRAMS: [(&str, &str); 6] = [
     ("redoubt-journal", "node"),
     ("redoubt-proxy", "proxy"),
     ("redoubt-replay", "replay"),
+    ("redoubt-agent", "agent"),
+    ("redoubt-operator", "operator"),
     ("redoubt", "cli"),
 ];
 
@@ -61,7 +63,7 @@ async fn what_print_config_says_is_a_valid_file_with_every_default() {
         let sample = sample(program).await;
         assert!(sample.contains(&format!("\n[{table}]\n")), "{program}: {sample}");
         let needed: &[&str] = match program {
-            "redoubt-journal" => &["--name", "a", "--dir", "d"],
+            "redoubt-journal" | "redoubt-agent" => &["--name", "a", "--dir", "d"],
             "redoubt" => &[],
             _ => &["--endpoints", "a:1"],
         };
@@ -207,4 +209,25 @@ async fn a_file_and_variables_complete_each_other() {
     // A shared token is no mistake for a service without metrics.
     let (code, said) = run("redoubt-proxy", &["--check-config"], &variables).await;
     assert_eq!(code, 0, "{said}");
+}
+
+#[tokio::test]
+async fn redoubt_operator_passes_all_arguments_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = written(&dir, "[operator]\nnme = 'op-1'\n");
+    let rows: [(&[&str], &[&str]); 5] = [
+        (&[], &["--help"]),
+        (&[], &["plan", "--help"]),
+        (&[], &["--config", &file, "plan"]),
+        (&["--config", &file], &["plan"]),
+        (&["--cluster-ca", "operator", "--cluster-key=k"], &["--version"]),
+    ];
+    for (before, after) in rows {
+        assert_eq!(
+            run("redoubt", &[before, &["operator"], after].concat(), &[]).await,
+            run("redoubt-operator", &[before, after].concat(), &[]).await
+        );
+    }
+    let (_, said) = run("redoubt", &["tail", "--journal", "operator", "--help"], &[]).await;
+    assert!(said.contains("Usage: redoubt tail"), "{said}");
 }

@@ -72,6 +72,7 @@ fn every_make_target_exists() {
     assert!(checked > 10, "only {checked} targets were found");
 }
 
+/// Blocks marked `toml declaration` or `toml members` are the operator's files, and no configuration.
 #[test]
 fn every_toml_block_passes_the_check_of_every_program() {
     // Required settings, which an excerpt leaves out.
@@ -79,13 +80,15 @@ fn every_toml_block_passes_the_check_of_every_program() {
         ("REDOUBT_ENDPOINTS", "127.0.0.1:7100"),
         ("REDOUBT_NODE_NAME", "journal-1"),
         ("REDOUBT_NODE_DIR", "journal"),
+        ("REDOUBT_AGENT_NAME", "a1"),
+        ("REDOUBT_AGENT_DIR", "agent"),
     ];
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut checked = 0;
     for page in Page::all() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
             fs::write(file.path(), &block.text).unwrap();
-            for program in ["redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay"] {
+            for program in crate::packages::PROGRAMS {
                 let output = Command::new(binary(program))
                     .args(["--check-config", "--config"])
                     .arg(file.path())

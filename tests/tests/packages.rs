@@ -1,6 +1,7 @@
 //! What is packaged can be installed, runs as services of the system, and goes again.
 
 pub(crate) mod machine;
+mod operator;
 pub(crate) mod page;
 
 use machine::{Machine, System};
@@ -11,7 +12,14 @@ use std::process::Command;
 use std::time::Duration;
 
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-pub(crate) const PROGRAMS: [&str; 4] = ["redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay"];
+pub(crate) const PROGRAMS: [&str; 6] = [
+    "redoubt",
+    "redoubt-journal",
+    "redoubt-proxy",
+    "redoubt-replay",
+    "redoubt-agent",
+    "redoubt-operator",
+];
 
 pub(crate) fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
@@ -60,7 +68,12 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
     install.run(&machine);
 
     // Nothing runs that nobody has configured, and a start that was asked for all the same says what is missing.
-    for unit in ["redoubt-journal", "redoubt-replay", "redoubt-proxy"] {
+    for unit in [
+        "redoubt-journal",
+        "redoubt-replay",
+        "redoubt-proxy",
+        "redoubt-agent",
+    ] {
         assert_eq!(
             machine.attempt(&format!("systemctl is-enabled {unit}")).1,
             "disabled"

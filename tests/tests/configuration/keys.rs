@@ -3,8 +3,24 @@
 use super::{PROGRAMS, run, sample, without_hashes, written};
 
 /// The last words of keys that take any text: names and paths.
-const FREE_TEXT: [&str; 12] = [
-    "name", "user", "master", "prefix", "dir", "file", "ca", "cert", "key", "server", "module", "archive",
+const FREE_TEXT: [&str; 17] = [
+    "name",
+    "user",
+    "master",
+    "prefix",
+    "dir",
+    "file",
+    "ca",
+    "cert",
+    "key",
+    "server",
+    "module",
+    "archive",
+    "declaration",
+    "members",
+    "etcd",
+    "command",
+    "interface",
 ];
 
 #[tokio::test]
@@ -60,7 +76,7 @@ async fn each_key_of_the_sample_is_named_when_it_is_wrong() {
 #[tokio::test]
 async fn renamed_settings_keep_their_older_flag_variable_and_key() {
     let dir = tempfile::tempdir().unwrap();
-    let [node, _, replay, _] = PROGRAMS;
+    let [node, _, replay, ..] = PROGRAMS;
     for ((program, table), older, value) in [
         (node, "segment-bytes", "1MiB"),
         (node, "fold-at-bytes", "1MiB"),

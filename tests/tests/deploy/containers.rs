@@ -6,7 +6,7 @@
 
 use super::is_whole;
 use crate::packages::machine::{Machine, System, made};
-use crate::packages::{PROGRAMS, SOON, output};
+use crate::packages::{SOON, output};
 use redoubt_tests::{binary, eventually};
 use serde_json::Value;
 use std::path::Path;
@@ -50,6 +50,9 @@ pub(super) struct Container {
     pub(super) mounts: Vec<(String, String)>,
 }
 
+/// The services that the Compose file and the chart run.
+const SERVICES: [&str; 3] = ["redoubt-journal", "redoubt-proxy", "redoubt-replay"];
+
 pub(super) struct Engine {
     pub(super) machine: Machine,
     containers: Vec<Container>,
@@ -58,7 +61,7 @@ pub(super) struct Engine {
 impl Engine {
     pub(super) fn boot(containers: Vec<Container>) -> Engine {
         let system = System::unpack();
-        for program in PROGRAMS {
+        for program in SERVICES.into_iter().chain(["redoubt"]) {
             std::fs::copy(binary(program), system.path("/usr/bin").join(program)).unwrap();
         }
         let engine = Engine {
@@ -138,7 +141,7 @@ impl Engine {
     /// Checks all arguments, starts the cluster, and writes through each cell. `redoubt` runs in the container of the program `admin`.
     pub(super) async fn serves(&self, admin: &str) {
         self.machine.write("/etc/empty.toml", "");
-        for program in &PROGRAMS[1..] {
+        for program in SERVICES {
             self.complete(program, "--config /etc/empty.toml --check-config");
             self.start(program, "");
         }

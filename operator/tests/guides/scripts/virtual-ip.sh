@@ -10,7 +10,7 @@ start agents redoubt-agent
 
 run_until 'set greeting' OK
 run 'neighbour show'
-if printed ':11 '; then old=1 new=2; else old=2 new=1; fi
+if grep -q ':11 ' "$OUT"; then old=1 new=2; else old=2 new=1; fi
 holds a$old 10.77.0.100
 
 pick 'redoubt failover'

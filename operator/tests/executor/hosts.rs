@@ -22,7 +22,7 @@ async fn design_4_bad_hosts_stall_a_naive_executor_but_not_this_one() {
         waited
     };
     // Tokio's budget would let the healthy host enter the queue early.
-    let all = join_all(bad.iter().chain([&healthy]).map(|host| naive(host)));
+    let all = join_all(bad.iter().chain([&healthy]).map(&naive));
     let waited = tokio::task::unconstrained(all).await.pop().unwrap();
     assert!(
         waited >= flags.command_timeout,

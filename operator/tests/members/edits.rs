@@ -96,12 +96,8 @@ async fn edit_under_writes(lab: Lab, service: Service) {
     };
     let editing = async {
         for round in 1..=edits {
-            run.round(round).await;
-            let before = acknowledged.get();
-            eventually("another write", PATIENCE, || async {
-                (acknowledged.get() > before).then_some(()).ok_or("none")
-            })
-            .await;
+            run.round(round, &acknowledged).await;
+            another_write(&acknowledged).await;
         }
     };
     tokio::select! {
@@ -117,6 +113,13 @@ async fn edit_under_writes(lab: Lab, service: Service) {
         assert!(lost.is_empty(), "{endpoint} has lost {lost:?}");
     }
     println!("{service:?}: every member has all {} writes", acknowledged.get());
+}
+
+/// Waits for a write that begins after the call.
+async fn another_write(acknowledged: &Cell<u64>) {
+    let under_way = acknowledged.get() + 1;
+    let check = || async { (acknowledged.get() > under_way).then_some(()).ok_or("none") };
+    eventually("another write", PATIENCE, check).await;
 }
 
 impl Run {
@@ -147,7 +150,7 @@ impl Run {
         }
     }
 
-    async fn round(&mut self, round: u64) {
+    async fn round(&mut self, round: u64, acknowledged: &Cell<u64>) {
         let (began, before) = (Instant::now(), self.entries.clone());
         let (edit, edited) = self.edit(round);
         let mut crashes = vec![
@@ -174,10 +177,15 @@ impl Run {
             self.service, victim.name, victim.host
         );
         if crash == Crash::Undo {
+            self.operator.kill().await;
             self.entries = before;
             write_file(&self.lab, self.service, &self.entries);
         }
         self.crash(crash, &victim).await;
+        if crash == Crash::Undo {
+            // The members may match the old file while the dead operator's last request is still being committed.
+            another_write(acknowledged).await;
+        }
         self.settle().await;
         println!(
             "{:?} {round}: {} members after {:.1?}",

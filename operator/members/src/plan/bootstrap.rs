@@ -147,7 +147,16 @@ impl Planner<'_> {
         };
         match (self.world.processes.first(), &first.host) {
             (Some(process), _) if process.has_ended() && !process.removing && !is_founder(process) => {
-                on_process(Verb::Discard, process, IS_NEW)
+                if flags::is_sealed(&process.workload) {
+                    return on_process(Verb::Discard, process, IS_NEW);
+                }
+                // Its agent could still start it, and the discard would then hit a running cluster.
+                on_host(
+                    Verb::Seal,
+                    &process.host,
+                    flags::sealed(&process.workload),
+                    "it has no data, and must not start with its former settings",
+                )
             }
             (Some(process), _) => Plan::Wait(format!(
                 "{process} is not ready: {}",

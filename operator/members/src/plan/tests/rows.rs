@@ -46,7 +46,7 @@ const ROWS: &[Row] = &[
     ("a bootstrap reached two nodes", &[Journal], &[Nothing, Run(3), Interrupted(2)], "finish", SETTLED),
     ("a node is wiped during the bootstrap", &[Journal], &[Nothing, Run(3), Interrupted(1), On(&[3], Wipe)], "finish, remove c, add c, promote c", SETTLED),
     ("the first file had a bad setting", &[Journal], &[Nothing, Setting(BAD), Run(9), Setting("")], "change a1, change b2, change c3, bootstrap", SETTLED),
-    ("the first file had a bad setting", &[Etcd], &[Nothing, Setting(BAD), Run(9), File("a1")], "discard a1, bootstrap a1, seal a1, restart a1", SETTLED),
+    ("the first file had a bad setting", &[Etcd], &[Nothing, Setting(BAD), Run(9), File("a1")], "seal a1, change a1, discard a1, bootstrap a1, seal a1, restart a1", SETTLED),
     ("new, but an unlisted host is silent", BOTH, &[Nothing, On(&[9], SilenceAgent)], "", "h9 is silent and may have data"),
     ("new, but members without hosts are silent", BOTH, &[Nothing, NoHosts], "", "a has no host and may have data"),
     ("data on unlisted hosts", &[Etcd], &[On(&[1, 2, 3], Corrupt), Run(230), File("d4")], "", "a on h1 may have data"),

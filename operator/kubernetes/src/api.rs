@@ -10,6 +10,7 @@ use kube::core::Request;
 use kube::{Client, Config, Resource};
 use serde_json::Value;
 use std::time::Duration;
+use tracing::instrument::WithSubscriber;
 
 /// The operator's name in server-side apply.
 pub(crate) const MANAGER: &str = "redoubt-operator";
@@ -205,6 +206,12 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
     // The executor decides about retries.
     config.default_retry = false;
     Ok(Client::try_from(config)?)
+}
+
+/// Silences kube's own log, which has an error for every failed request: ten a second while an API server is away. The caller gets
+/// the same errors, and logs them once.
+pub(crate) fn quietly<F: Future>(requests: F) -> impl Future<Output = F::Output> {
+    requests.with_subscriber(tracing::Dispatch::none())
 }
 
 fn as_manager() -> PostParams {

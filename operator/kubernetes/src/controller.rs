@@ -4,7 +4,7 @@
 //! Watches never finish, so they are the only requests that do not go through the executor.
 
 use crate::KubernetesSite;
-use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of};
+use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, quietly};
 use crate::objects::WORKLOAD_LABEL;
 use crate::reconcile::reconcile;
 use futures_util::StreamExt;
@@ -165,7 +165,7 @@ async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relist
     let mut events = pin!(watcher::watcher(api.watchable(kind), config));
     let mut failures = 0;
     while failures < WATCH_FAILURES_MAX
-        && let Some(event) = events.next().await
+        && let Some(event) = quietly(events.next()).await
     {
         match event {
             Ok(Event::Init | Event::InitApply(_)) => {}

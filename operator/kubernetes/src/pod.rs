@@ -200,19 +200,7 @@ impl Pod<'_> {
                     _ => Some(literal(&format!("--{key}={value}"))),
                 }),
         );
-        let mut container = self.container(name, &command, needs, mounts);
-        let variable = |name, path| {
-            json!({
-                "name": name,
-                "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": path } },
-            })
-        };
-        container["env"] = json!([
-            variable("POD", "metadata.name"),
-            variable("POD_IP", "status.podIP"),
-            variable("ORDINAL", "metadata.labels['apps.kubernetes.io/pod-index']"),
-        ]);
-        Ok(container)
+        Ok(self.container(name, &command, needs, mounts))
     }
 
     fn cell_server(&self, ports: &Ports) -> Value {
@@ -231,6 +219,8 @@ impl Pod<'_> {
             "protected-mode no",
             // Nothing listens there. The server waits until the operator gives it a role.
             "replicaof 127.0.0.1 0",
+            // `FAILOVER TO` names a replica by this address, which source NAT would hide from the master.
+            "replica-announce-ip $(POD_IP)",
             "appendonly yes",
         ]);
         server["ports"] = json!([{ "name": "redis", "containerPort": self.server.port }]);
@@ -240,14 +230,13 @@ impl Pod<'_> {
 
     /// The server's container. The last line wins, so the user's lines can change the one default before them.
     fn stock_server(&self, lines: &[&str]) -> Value {
-        let command: Vec<_> = ["sh", "-ec", START_SERVER, self.server_command(), &password_file()]
-            .into_iter()
-            .chain(["repl-diskless-sync-delay 0"])
-            .chain(self.server.config.iter().map(String::as_str))
-            .chain(lines.iter().copied())
-            .chain([format!("dir {DATA_DIR}").as_str()])
+        let mut command = ["sh", "-ec", START_SERVER, self.server_command()]
             .map(literal)
-            .collect();
+            .to_vec();
+        command.extend([password_file(), "repl-diskless-sync-delay 0".to_owned()]);
+        command.extend(self.server.config.iter().map(|line| literal(line)));
+        command.extend(lines.iter().map(|&line| line.to_owned()));
+        command.push(format!("dir {DATA_DIR}"));
         let mounts = vec![json!({ "name": "run", "mountPath": "/run/redoubt" })];
         let mut server = self.container("server", &command, &self.config.resources.server, mounts);
         if let Some(image) = &self.config.server_image {
@@ -271,6 +260,11 @@ impl Pod<'_> {
             "name": name,
             "image": self.config.image,
             "command": command,
+            "env": [
+                variable("POD", "metadata.name"),
+                variable("POD_IP", "status.podIP"),
+                variable("ORDINAL", "metadata.labels['apps.kubernetes.io/pod-index']"),
+            ],
             "resources": needs,
             "volumeMounts": mounts,
             "securityContext": {
@@ -327,6 +321,11 @@ impl Pod<'_> {
     fn server_command(&self) -> &str {
         self.config.server_command.as_deref().unwrap_or("redis-server")
     }
+}
+
+/// A variable with a field of the Pod, which arguments can use as `$(NAME)`.
+fn variable(name: &str, field: &str) -> Value {
+    json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": field } } })
 }
 
 fn password_file() -> String {

@@ -1,6 +1,6 @@
 //! The site, which passes all work on the API server through the executor.
 
-use crate::api::{Api, Error};
+use crate::api::{Api, Error, quietly};
 use crate::controller::{self, Backlog};
 use crate::observer::Observer;
 use crate::{KubernetesConfig, actions};
@@ -55,7 +55,7 @@ impl KubernetesSite {
             };
             let mut conflicts = 0;
             loop {
-                match work(api.clone()).await {
+                match quietly(work(api.clone())).await {
                     Err(Error::Conflict(_)) if conflicts < CONFLICTS_MAX => conflicts += 1,
                     outcome => return Ok((outcome?, api)),
                 }

@@ -60,7 +60,8 @@ async fn design_1_shown_3_instances_fail_over_between_two_kubernetes_clusters() 
         .assert_kept_by(&mut test.load_base("orders").await.connect().await)
         .await;
     let log = test.operator_log().await;
-    assert!(!log.contains("forbidden"), "{log}");
+    assert!(!log.contains("forbidden"), "the operator lacks a right: {log}");
+    assert!(!log.contains("ERROR kube_client"), "kube floods the log: {log}");
 }
 
 struct Test {

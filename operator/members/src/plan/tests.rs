@@ -1,5 +1,6 @@
 //! Tests of the planner against a simulated journal and a simulated etcd.
 
+mod fault;
 mod properties;
 mod rows;
 mod simulation;

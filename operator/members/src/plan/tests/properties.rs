@@ -1,6 +1,7 @@
 //! Random histories of edits, faults, stale observations and interrupted steps.
 
-use super::simulation::{Fault, HOSTS, Simulation, file};
+use super::fault::Fault;
+use super::simulation::{HOSTS, Simulation, file};
 use crate::outage::Outages;
 use crate::step::{Plan, Request, Step};
 use crate::{Service, flags};

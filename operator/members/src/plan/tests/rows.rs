@@ -1,6 +1,7 @@
 //! The table of situations, each with all its steps and the plan that remains.
 
-use super::simulation::{BAD, Fault, Fault::*, Simulation, file};
+use super::fault::Fault::{self, *};
+use super::simulation::{BAD, Simulation, file};
 use crate::Service::{self, Etcd, Journal};
 use crate::step::Plan;
 use Given::*;

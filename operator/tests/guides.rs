@@ -25,13 +25,9 @@ macro_rules! guides {
 
 guides! {
     design_1_the_guide_to_the_operator_works: "docs/operator.md",
-
     design_1_the_guide_to_the_agent_works: "docs/agent.md",
-
     design_2_the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
-
     design_3_the_guide_to_the_members_file_works: "docs/members-file.md",
-
     design_4_the_guide_to_the_executor_works: "docs/executor.md",
 }
 

@@ -16,8 +16,7 @@
 //! ```
 //!
 //! The test itself is 10.77.0.254, in the east. A failed test prints the end of every `*.log` under [`Lab::dir`].
-//! With `OPERATOR_KEEP=1` it also keeps that directory.
-#![allow(dead_code, unused_imports, reason = "the tests that use it are being written")]
+//! `OPERATOR_KEEP=1` keeps that directory.
 
 mod host;
 mod isolation;
@@ -35,8 +34,9 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How long a test waits for a condition. It allows for a starved machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+/// How long a test waits for a condition. `eventually` waits six times as long, which must stay below the test
+/// runner's limit of ten minutes: a test that is killed prints no logs.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The running lab. Its processes end with the test.
 pub(crate) struct Lab {

@@ -57,7 +57,7 @@ pub(super) async fn answers(reachable: &[Host]) -> Answer {
 pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> {
     for ip in VIRTUAL_IPS {
         let write = async { connect(ip).await?.set::<_, _, ()>("probe", ip).await };
-        timeout(PATIENCE / 20, write)
+        timeout(PATIENCE / 10, write)
             .await?
             .map_err(|error| format!("{ip}: {error}"))?;
     }

@@ -101,7 +101,7 @@ pub(super) async fn health(host: Host, route: &str) -> Result<Value, Box<dyn Err
         .write_all(format!("GET {route} HTTP/1.0\r\n\r\n").as_bytes())
         .await?;
     let mut response = String::new();
-    timeout(PATIENCE / 20, stream.read_to_string(&mut response)).await??;
+    timeout(PATIENCE / 10, stream.read_to_string(&mut response)).await??;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("no response")?;
     require(head.split(' ').nth(1) == Some("200"), format!("{route}: {body}"))?;
     Ok(serde_json::from_str(body)?)

@@ -40,7 +40,11 @@ use Fault::{CutLink, Freeze, Hang, Kill, Pause, PowerOff, Silence, Suspend, Unpl
 /// One fault, or two in about half of the rounds.
 pub(super) fn choose(dice: &mut Dice, roles: &Roles) -> Vec<Fault> {
     let (first, second) = (Fault::random(dice, roles), Fault::random(dice, roles));
-    match dice.roll(5) < 3 && !first.overlaps(second) {
+    // A second fault could make that cell the master, which the operator never restarts as hung.
+    let hangs_replay = [first, second]
+        .iter()
+        .any(|fault| matches!(fault, Hang(_, Part::Cell("replay"))));
+    match dice.roll(5) < 3 && !first.overlaps(second) && !hangs_replay {
         true => vec![first, second],
         false => vec![first],
     }

@@ -97,14 +97,14 @@ impl Host {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
         })?;
-        tokio::time::timeout(PATIENCE / 20, socket.connect(address)).await?
+        tokio::time::timeout(PATIENCE / 10, socket.connect(address)).await?
     }
 
     /// Connects from this host to a Redis server or a proxy. Its requests time out after 20 s.
     pub(crate) async fn connect(self, address: &str) -> redis::RedisResult<MultiplexedConnection> {
         let stream = self.tcp(address).await?;
         let login = redis::RedisConnectionInfo::default();
-        let config = redis::AsyncConnectionConfig::new().set_response_timeout(PATIENCE / 6);
+        let config = redis::AsyncConnectionConfig::new().set_response_timeout(PATIENCE / 3);
         let (connection, driver) = MultiplexedConnection::new_with_config(&login, stream, config).await?;
         tokio::spawn(driver);
         Ok(connection)

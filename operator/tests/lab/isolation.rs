@@ -19,7 +19,11 @@ pub(crate) fn isolated() -> Option<PathBuf> {
         return Some(dir);
     }
     let test = std::thread::current().name().unwrap().to_owned();
-    let scratch = tempfile::tempdir().unwrap();
+    let mut scratch = tempfile::tempdir().unwrap();
+    if env::var_os("OPERATOR_KEEP").is_some() {
+        scratch.disable_cleanup(true);
+        eprintln!("keeping {}", scratch.path().display());
+    }
     let status = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"])
         .args(["--mount-proc", "--propagation", "private", "sh", "-c", INIT])
@@ -31,9 +35,6 @@ pub(crate) fn isolated() -> Option<PathBuf> {
         .unwrap();
     if !status.success() {
         print_logs(scratch.path());
-        if env::var_os("OPERATOR_KEEP").is_some() {
-            eprintln!("kept {}", scratch.keep().display());
-        }
         panic!("{test} failed: the reason is printed above the logs");
     }
     assert!(scratch.path().join("entered").exists(), "no test is named {test}");

@@ -120,13 +120,6 @@ impl Host {
         addresses.filter(|address| !own.contains(address)).collect()
     }
 
-    /// Whether it has this virtual IP, given without a prefix.
-    pub(crate) fn holds(self, ip: &str) -> bool {
-        self.virtual_ips()
-            .iter()
-            .any(|held| held.split('/').next() == Some(ip))
-    }
-
     /// The host that this host's neighbour cache names for `ip`.
     pub(crate) fn neighbour(self, ip: &str) -> Option<Host> {
         let entry = self.run_ip(&format!("neighbour show {ip}"));

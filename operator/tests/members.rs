@@ -6,6 +6,7 @@ mod service;
 use crate::lab::{A1, A2, A3, CLIENT, EAST, Host, Lab, PATIENCE, clusters, output_of};
 use redoubt_agent::Agents;
 use redoubt_env::Env;
+use redoubt_env::planted::patience;
 use redoubt_executor::{Executor, ExecutorFlags};
 use redoubt_members::{Plan, Quorum, Service};
 use redoubt_security::{ClusterTls, Reloads};
@@ -246,7 +247,7 @@ async fn watch(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) ->
         if condition(&plan) {
             return plan;
         }
-        assert!(began.elapsed() < PATIENCE, "the plan is still {plan:?}");
+        assert!(began.elapsed() < patience(PATIENCE), "the plan is still {plan:?}");
         tokio::time::sleep(PLAN_PAUSE).await;
     }
 }

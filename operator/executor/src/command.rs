@@ -82,7 +82,7 @@ pub enum Failure {
     /// Another try may succeed. As the result of a command: the executor gave up, and the command may or may not have taken effect.
     #[error("{0}")]
     Transient(String),
-    /// The target refused. The executor does not try again, and leaves the report to the caller.
+    /// The target refused. The executor gives up at once.
     #[error("{0}")]
     Refused(String),
 }

@@ -109,7 +109,10 @@ impl Executor {
                     self.note_success(&command, started);
                     return Ok(value);
                 }
-                Ok(Err(refusal @ Failure::Refused(_))) => return Err(refusal),
+                Ok(Err(Failure::Refused(why))) => {
+                    self.give_up(&command, &why, tries);
+                    return Err(Failure::Refused(why));
+                }
                 Ok(Err(Failure::Transient(error))) => error,
                 Err(_) => {
                     self.note_timeout(&command);

@@ -33,7 +33,7 @@ async fn design_4_rows_of_tries() {
             "{command:?}"
         );
     }
-    assert_eq!(metric(&executor, "given_up_total"), 2);
+    assert_eq!(metric(&executor, "given_up_total"), 3);
 }
 
 #[tokio::test]

@@ -23,6 +23,17 @@ fn following(master: &str) -> String {
     format!("--virtual-ip={master}=10.77.0.100/24,{master}=fd77::100/64")
 }
 
+/// Puts this test, and the agents and voters that it then starts, ahead of other tests. A stall of a second would cost an address.
+fn raise_priority() {
+    const NICE: i32 = -10;
+    rustix::process::setpriority_process(None, NICE).unwrap();
+    // With autogroups, that value counts only within a session, and each session has a value of its own.
+    rustix::process::setsid().unwrap();
+    if std::fs::exists("/proc/self/autogroup").unwrap() {
+        std::fs::write("/proc/self/autogroup", NICE.to_string()).unwrap();
+    }
+}
+
 fn start(lab: &Lab, host: Host, role: &str, program: impl AsRef<OsStr>, words: &str) -> Process {
     lab.spawn(
         &format!("{role}-{host}"),

@@ -4,10 +4,11 @@ mod flags;
 
 pub(crate) use flags::AddressFlags;
 
+use crate::directory::exclude_agent;
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use redoubt_vip::{Authority, Keeper, Mark, Metrics, Question, Settings, VirtualIp};
-use redoubt_workload::{Kind, Workload, master_key};
+use redoubt_workload::{Deployed, Kind, Workload, master_key};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -17,6 +18,22 @@ use tokio::sync::watch;
 pub(crate) struct Addresses {
     keeper: Keeper,
     of_flags: Vec<VirtualIp>,
+    leaves_addresses: bool,
+}
+
+/// Tells the operator about the virtual IPs.
+pub(crate) struct AddressReporter {
+    state: Metrics,
+    leaves_addresses: bool,
+}
+
+impl AddressReporter {
+    pub(crate) fn add_to(&self, deployed: &mut Deployed) {
+        for container in &mut deployed.containers {
+            container.address_problem = self.state.problem(&deployed.workload.name);
+            container.leaves_addresses = self.leaves_addresses;
+        }
+    }
 }
 
 impl Addresses {
@@ -32,6 +49,7 @@ impl Addresses {
         Ok(Addresses {
             of_flags: flags.virtual_ips().map_err(io::Error::other)?,
             keeper: Keeper::start(env, settings)?,
+            leaves_addresses: flags.leave_addresses,
         })
     }
 
@@ -49,6 +67,13 @@ impl Addresses {
         self.keeper.set(wanted);
     }
 
+    pub(crate) fn reporter(&self) -> AddressReporter {
+        AddressReporter {
+            state: self.metrics(),
+            leaves_addresses: self.leaves_addresses,
+        }
+    }
+
     pub(crate) fn metrics(&self) -> Metrics {
         self.keeper.metrics()
     }
@@ -58,8 +83,16 @@ impl Addresses {
         self.keeper.stop().await;
     }
 
-    /// Removes the addresses of the agent that ran in `dir`, except those that it left for maintenance.
+    /// Removes the addresses of the agent that ran in `dir`, except those that it left for maintenance. Does nothing if one runs there.
     pub(crate) async fn release(env: &Env, dir: &Path) -> io::Result<()> {
+        let _lock = match exclude_agent(env, dir).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                tracing::info!("an agent uses this directory, so its virtual IPs stay");
+                return Ok(());
+            }
+            // A broken disk must not keep the addresses here.
+            locked => locked.ok(),
+        };
         redoubt_vip::release(env, mark(dir)?).await
     }
 }

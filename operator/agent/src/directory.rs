@@ -11,9 +11,11 @@ use crate::record::Record;
 use crate::render::Role;
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files, read_through, write_private};
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use serde_json::{Value, json};
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +44,9 @@ impl Directory {
             for part in ["records", "workloads"] {
                 create_private(&**env.files(), &root.join(part))?;
             }
-            let _lock = lock(&env, &root).map_err(failed("lock", &root))?.into();
+            let _lock = wait_for_lock(&env, || env.files().lock_dir(&root))
+                .map_err(failed("lock", &root))?
+                .into();
             Ok(Directory { env, root, _lock })
         })
         .await
@@ -143,15 +147,29 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await?
 }
 
-fn lock(env: &Env, root: &Path) -> io::Result<Box<dyn DirLock>> {
+/// Keeps agents out of `root` until the result is dropped. It writes nothing. Fails with `WouldBlock` if an agent runs there.
+pub(crate) async fn exclude_agent(env: &Env, root: &Path) -> io::Result<OwnedFd> {
+    let (env, path) = (env.clone(), root.join("LOCK"));
+    blocking(move || {
+        let file = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+        wait_for_lock(&env, || Ok(flock(&file, FlockOperation::NonBlockingLockShared)?))?;
+        Ok(file)
+    })
+    .await
+}
+
+fn wait_for_lock<T>(env: &Env, try_lock: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let deadline = env.now().plus(LOCK_WAIT);
     while env.now() < deadline {
-        match env.files().lock_dir(root) {
+        match try_lock() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => env.block(LOCK_WAIT / 40),
             result => return result,
         }
     }
-    Err(io::Error::other("another agent uses this directory"))
+    Err(io::Error::new(
+        ErrorKind::WouldBlock,
+        "another agent uses this directory",
+    ))
 }
 
 fn read_record(path: &Path) -> io::Result<Record> {

@@ -44,6 +44,9 @@ pub(crate) struct Flags {
     /// How long a process may take to end after SIGTERM, before it is killed.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = redoubt_config::duration)]
     pub(crate) stop_timeout: Duration,
+    /// How long the agent waits for the operator to revive an ended proxy, server or replay.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = redoubt_config::duration)]
+    pub(crate) restart_after: Duration,
     /// The Redis or Valkey server program.
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
     pub(crate) redis_server: PathBuf,

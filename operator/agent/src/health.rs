@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The first pause before a quorum's member restarts. It is short because the operator can't do much without its journal.
 const MEMBER_PAUSE: Duration = Duration::from_millis(500);
-/// The longest pause for a member, and the pause for all other processes. The operator normally revives those sooner.
+/// The longest pause for a member.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A member that ran this long gets the first pause again.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
@@ -42,13 +42,13 @@ impl Health {
         self.processes.remove(&role);
     }
 
-    /// The process ended unasked, or could not start.
-    pub(crate) fn ended(&mut self, role: Role, why: String, now: BootTime) {
+    /// The process ended unasked, or could not start. Unless it is a member, it is due after `pause`.
+    pub(crate) fn ended(&mut self, role: Role, why: String, now: BootTime, pause: Duration) {
         self.backoff = match self.processes.get(&role) {
             Some(Condition::Running { since }) if now.since(*since) >= STABLE_AFTER => MEMBER_PAUSE,
             _ => (self.backoff * 2).clamp(MEMBER_PAUSE, PAUSE_MAX),
         };
-        let restart_at = now.plus(if role.is_member() { self.backoff } else { PAUSE_MAX });
+        let restart_at = now.plus(if role.is_member() { self.backoff } else { pause });
         self.processes.insert(role, Condition::Ended { why, restart_at });
     }
 
@@ -78,6 +78,8 @@ impl Health {
             status: self.status(record),
             outdated: *started != wanted,
             has_data: self.has_data,
+            address_problem: None,
+            leaves_addresses: false,
         };
         Some(Deployed {
             workload,
@@ -127,15 +129,15 @@ mod tests {
             (Role::Node, 1, 10_000),
             (Role::Node, 10_000, 500),
             (Role::Etcd, 10_000, 500),
-            (Role::Server, 1, 10_000),
-            (Role::Proxy, 60_000, 10_000),
+            (Role::Server, 1, 20_000),
+            (Role::Proxy, 60_000, 20_000),
         ];
         let at = |ms| BootTime::new(Duration::from_millis(ms));
         let (mut health, mut now) = (Health::default(), 0);
         for row @ (role, ran, pause) in rows {
             health.started(role, at(now));
             assert!(!health.is_due(role, at(now + ran)), "{row:?}");
-            health.ended(role, String::new(), at(now + ran));
+            health.ended(role, String::new(), at(now + ran), Duration::from_secs(20));
             now += ran + pause;
             assert!(
                 !health.is_due(role, at(now - 1)) && health.is_due(role, at(now)),

@@ -2,6 +2,7 @@
 
 mod api;
 
+use crate::addresses::AddressReporter;
 use crate::proto::agent_server::AgentServer;
 use crate::workloads::Workloads;
 use api::Api;
@@ -92,6 +93,7 @@ pub(crate) async fn serve(
     listener: Prepared<Admitted>,
     name: &str,
     workloads: &Arc<Workloads>,
+    addresses: AddressReporter,
 ) -> Result<(), tonic::transport::Error> {
     let log = &PacedLog::new(env);
     let incoming = futures_util::stream::unfold(listener, |mut listener| async move {
@@ -106,6 +108,7 @@ pub(crate) async fn serve(
     let api = Api {
         name: name.to_owned(),
         workloads: Arc::clone(workloads),
+        addresses,
         log: log.clone(),
     };
     Server::builder()

@@ -18,6 +18,7 @@ use redoubt_workload::{Action, Deployed, Token, Workload, check_name};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use supervisor::Supervisor;
 use tokio::sync::watch;
 
@@ -32,6 +33,7 @@ struct Shared {
     host: Host,
     directory: Directory,
     runner: Runner,
+    restart_after: Duration,
     counters: Counters,
     current: watch::Sender<Vec<Workload>>,
 }
@@ -48,6 +50,7 @@ impl Workloads {
         host: Host,
         directory: Directory,
         runner: Runner,
+        restart_after: Duration,
     ) -> io::Result<Workloads> {
         let records = directory.run(Directory::load).await?;
         let shared = Arc::new(Shared {
@@ -55,6 +58,7 @@ impl Workloads {
             host,
             directory,
             runner,
+            restart_after,
             counters: Counters::default(),
             current: watch::Sender::default(),
         });

@@ -62,7 +62,7 @@ pub(crate) struct Seen {
     /// Whether `container` is the site's current report.
     pub(crate) is_reported: bool,
     pub(crate) role: Role,
-    /// How long role, status and incarnation have been the same.
+    /// How long role, status, incarnation and the presence of an address problem have been the same.
     pub(crate) lasted: Duration,
     /// What a plain server says.
     pub(crate) probe: Option<Probe>,

@@ -25,6 +25,8 @@ pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec,
                 .zip(template.as_ref())
                 .is_some_and(|(pod, template)| pod::revision(pod) != pod::revision(template)),
             has_data: false,
+            address_problem: None,
+            leaves_addresses: false,
         }
     };
     Deployed {

@@ -72,6 +72,7 @@ async fn design_2_the_address_follows_the_writer() {
 #[tokio::test]
 async fn design_2_the_address_stays_until_another_may_have_taken_over() {
     let Some(lab) = Lab::enter() else { return };
+    raise_priority();
     let nodes = start_journal(&lab).await;
     start_cell(&lab, A1, &[]).await;
     held_by(&[A1], "the start").await;

@@ -20,6 +20,17 @@ async fn metrics_show(sample: &str) {
     .await;
 }
 
+/// Only this command sees the mount, since each command on a host has its own mount namespace.
+fn release_on_a_read_only_disk(lab: &Lab) {
+    let script = r#"mount --bind -o ro "$1" "$1" && "$0" --name a1 --dir "$1" release-addresses"#;
+    output_of(
+        A1.command("sh")
+            .args(["-c", script])
+            .arg(binary("redoubt-agent"))
+            .arg(lab.agent_dir(A1)),
+    );
+}
+
 #[tokio::test]
 async fn design_2_announcements_repeat_and_a_dead_link_holds_nothing() {
     let Some(lab) = Lab::enter() else { return };
@@ -54,6 +65,7 @@ async fn design_2_announcements_repeat_and_a_dead_link_holds_nothing() {
 #[tokio::test]
 async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
     let Some(lab) = Lab::enter() else { return };
+    raise_priority();
     start_sentinel(&lab, A1, A1, "");
     let flags = [&following("sentinel:orders"), SENTINEL, "--leave-addresses"];
     let agent = lab.start_agent(A1, &flags[..2]).await;
@@ -64,6 +76,8 @@ async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
     let agent = lab.start_supervised_agent(A1, &flags).await;
     held_by(&[A1], "a restart").await;
     let monitor = Monitor::start(&lab, A1).await;
+    // It must leave a live agent alone.
+    release_on_a_read_only_disk(&lab);
     agent.stop().await;
     tokio::time::sleep(LONGER_THAN_A_LIFETIME).await;
     let agent = lab.start_supervised_agent(A1, &flags).await;
@@ -72,6 +86,13 @@ async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
     monitor.assert_nothing_was_removed();
     agent.kill().await;
     assert!(A1.virtual_ips().is_empty(), "the supervisor removes them");
+
+    let agent = lab.start_agent(A1, &flags).await;
+    held_by(&[A1], "a restart").await;
+    agent.signal(rustix::process::Signal::KILL);
+    release_on_a_read_only_disk(&lab);
+    assert!(A1.virtual_ips().is_empty(), "a release just after a kill works");
+    agent.ended().await;
 
     let agent = lab.start_agent(A1, &flags).await;
     held_by(&[A1], "a restart").await;

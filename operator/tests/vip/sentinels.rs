@@ -24,7 +24,7 @@ async fn design_2_the_address_follows_a_majority_of_sentinels() {
     let words = format!("{open} --replicaof {} 6379", A1.ip());
     let replica = start(&lab, A2, "server", REDIS_SERVER, &words);
     until("a full sync", || replica.log().contains("Finished with success")).await;
-    let config = "requirepass secret\nsentinel down-after-milliseconds orders 2000\nsentinel failover-timeout orders 5000";
+    let config = "requirepass secret\nsentinel down-after-milliseconds orders 600000\nsentinel failover-timeout orders 5000";
     let sentinels = WEST.map(|host| start_sentinel(&lab, host, A1, config));
     lab.write("password", "secret\n");
     let list = WEST.map(|host| host.at(26379)).join(",");
@@ -47,6 +47,13 @@ async fn design_2_the_address_follows_a_majority_of_sentinels() {
         sentinels.iter().map(Process::log).all(knows_all)
     })
     .await;
+    // Until now, no stall of the master could cause a failover.
+    for host in WEST {
+        let mut sentinel = CLIENT.connect(&host.at(26379)).await.unwrap();
+        for words in ["AUTH secret", "SENTINEL SET orders down-after-milliseconds 2000"] {
+            call(&mut sentinel, words).await.unwrap();
+        }
+    }
     master.kill().await;
     until("a promotion", || replica.log().contains("MASTER MODE enabled")).await;
     held_by(&[A2], "a promotion by Sentinel").await;

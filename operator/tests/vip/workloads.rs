@@ -1,7 +1,7 @@
-//! The addresses of workloads. The test acts as the operator.
+//! The addresses of workloads. All tests but the last act as the operator.
 
 use super::*;
-use crate::lab::{A1, A2, B1};
+use crate::lab::{A1, A2, A3, B1, WEST, clusters};
 use redoubt_agent::Agents;
 use redoubt_env::Env;
 use redoubt_executor::{Executor, Weight};
@@ -43,7 +43,8 @@ fn apply(kind: Kind) -> Action {
 #[tokio::test]
 async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
     let Some(lab) = Lab::enter() else { return };
-    start_journal(&lab).await;
+    raise_priority();
+    let nodes = start_journal(&lab).await;
     redoubt("journal create orders");
     let agent = lab.start_supervised_agent(A1, &[]).await;
     let cell = Cell {
@@ -59,6 +60,23 @@ async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
     lab.start_agent(A1, &[]).await;
     held_by(&[A1], "a crash of the agent").await;
     assert_eq!(reply(ADDRESSES[1], "GET key").await, "value");
+
+    // The nodes restart and listen, but these locks keep their named journals closed.
+    let monitor = Monitor::start(&lab, A1).await;
+    futures_util::future::join_all(nodes.iter().map(Process::stop)).await;
+    let _locks = WEST.map(|host| {
+        let (env, journals) = (Env::real(), lab.dir().join(format!("node-{host}/journals")));
+        env.files().create_dir(&journals).unwrap();
+        env.files().lock_dir(&journals).unwrap()
+    });
+    for node in WEST.map(|host| start_node(&lab, host)) {
+        until("a closed copy", || {
+            node.log().contains("no named journal can be opened yet")
+        })
+        .await;
+    }
+    tokio::time::sleep(LONGER_THAN_A_LIFETIME).await;
+    monitor.assert_nothing_was_removed();
 
     let workload = "orders".to_owned();
     perform(A1, 2, Action::Remove { workload }).await;
@@ -99,4 +117,38 @@ async fn design_2_a_plain_servers_address_follows_the_operators_store() {
     A1.heal();
     until("the news on a1", || log()[logged..].contains("elsewhere")).await;
     assert_eq!(monitor.0.log().matches(IPS[0]).count(), changes);
+}
+
+#[tokio::test]
+async fn design_2_the_master_moves_to_a_host_that_can_hold_the_address() {
+    let Some(lab) = Lab::enter() else { return };
+    for host in [A1, A3] {
+        lab.start_agent(host, &[]).await;
+    }
+    let flags = format!(
+        "--name a2 --dir a2 --allow-plaintext --listen {}",
+        A2.agent_address()
+    );
+    let mut unprivileged = A2.command("setpriv");
+    unprivileged
+        .args(["--bounding-set=-net_admin", "--inh-caps=-net_admin"])
+        .arg(binary("redoubt-agent"));
+    lab.spawn("agent-a2", unprivileged.args(flags.split(' ')));
+    lab.write_members(&[("journal-1", A1)]);
+    let instance = "[rules.east]\nmaster = 'east'\nreplicas = []\n\
+                    [instances.orders]\nrule = 'east'\ncontainers = 3\njournal = false\n\
+                    addresses = ['10.77.0.100/24', 'fd77::100/64']";
+    lab.declare(&format!("down-after = '2s'\n{}{instance}", clusters(&EAST)));
+    lab.start_operator("op-1", CLIENT, &[]);
+    let plan = lab
+        .plan_until("a standby's problem", |plan| {
+            format!("{:?}", plan.notes).contains("without CAP_NET_ADMIN")
+                && matches!(plan.master("orders"), Some("a1" | "a3"))
+        })
+        .await;
+    assert!(!plan.settled);
+
+    let master = Host::named(plan.master("orders").unwrap());
+    master.run_ip(&format!("address delete {}/64 dev eth0", master.ipv6()));
+    held_by(&[if master == A1 { A3 } else { A1 }], "the loss of IPv6").await;
 }

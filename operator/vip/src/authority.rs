@@ -2,6 +2,7 @@
 
 mod journal;
 mod polls;
+mod resolver;
 mod sentinel;
 mod store;
 

@@ -84,6 +84,13 @@ impl Keeper {
 pub struct Metrics(watch::Receiver<BTreeMap<IpAddr, Report>>);
 
 impl Metrics {
+    /// Why an address of `instance` does not work on this host, or would not if the master came here.
+    pub fn problem(&self, instance: &str) -> Option<String> {
+        let reports = self.0.borrow();
+        let mut own = reports.iter().filter(|(_, report)| report.instance == instance);
+        own.find_map(|(ip, report)| Some(format!("{ip}: {}", report.problem.as_ref()?)))
+    }
+
     /// Adds the state of each virtual IP to `page`.
     pub fn add_to(&self, page: &mut Page) {
         let reports = self.0.borrow();

@@ -15,6 +15,7 @@ use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
 };
 use rtnetlink::{AddressAddRequest, Handle};
+use rustix::thread::{CapabilitySet, capabilities};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -151,19 +152,37 @@ impl Kernel {
         let Some((address, mac)) = self
             .ethernet
             .get(&link)
-            .and_then(|link| Some((link, link.addr()?)))
+            .and_then(|link| Some((*link, link.addr()?)))
         else {
             return Ok(());
         };
+        let frame = frames::announcement(ip, mac);
+        sendto(
+            self.packet_socket()?.as_raw_fd(),
+            &frame,
+            &address,
+            MsgFlags::empty(),
+        )?;
+        Ok(())
+    }
+
+    /// Checks that this process may add addresses, without adding one.
+    pub(crate) fn may_add() -> io::Result<()> {
+        match capabilities(None)?.effective.contains(CapabilitySet::NET_ADMIN) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+
+    /// The socket for announcements.
+    pub(crate) fn packet_socket(&mut self) -> io::Result<&OwnedFd> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let packets = match &mut self.packets {
             Some(packets) => packets,
             // Without a protocol, the socket receives nothing.
             none => none.insert(socket(AddressFamily::Packet, SockType::Raw, flags, None)?),
         };
-        let frame = frames::announcement(ip, mac);
-        sendto(packets.as_raw_fd(), &frame, address, MsgFlags::empty())?;
-        Ok(())
+        Ok(packets)
     }
 }
 

@@ -21,3 +21,5 @@ pub(crate) const RENEW_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const LIFETIME_SECONDS: u32 = 2;
 /// How often an address is announced. Announcements never stop, since a host can't see that a distant link has come back.
 pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
+/// A failure to add an address is reported for this long after the last try. Otherwise the master would return to the host at once.
+pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);

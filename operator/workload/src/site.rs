@@ -108,6 +108,12 @@ pub struct Container {
     pub outdated: bool,
     /// Whether the data directory of a quorum's member holds anything.
     pub has_data: bool,
+    /// Why its host can't hold one of the workload's virtual IPs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address_problem: Option<String>,
+    /// Whether its agent leaves the virtual IPs in place when it stops cleanly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaves_addresses: bool,
 }
 
 /// The state of a container's processes.

@@ -1,6 +1,7 @@
 //! Authorizes and decodes requests.
 
 use super::Peer;
+use crate::addresses::AddressReporter;
 use crate::proto::agent_server::Agent;
 use crate::proto::{ObserveRequest, ObserveResponse, PerformRequest, PerformResponse};
 use crate::record::verb_and_workload;
@@ -15,6 +16,7 @@ use tonic::{Request, Response, Status};
 pub(super) struct Api {
     pub(super) name: String,
     pub(super) workloads: Arc<Workloads>,
+    pub(super) addresses: AddressReporter,
     pub(super) log: PacedLog,
 }
 
@@ -23,8 +25,11 @@ impl Agent for Api {
     async fn observe(&self, request: Request<ObserveRequest>) -> Result<Response<ObserveResponse>, Status> {
         self.authorize(&request, &request.get_ref().agent, Role::Reader)
             .inspect_err(|status| self.log_failure(status))?;
-        let deployed_json = serde_json::to_string(&self.workloads.observe())
-            .map_err(|error| Status::internal(error.to_string()))?;
+        let mut all = self.workloads.observe();
+        all.iter_mut()
+            .for_each(|deployed| self.addresses.add_to(deployed));
+        let deployed_json =
+            serde_json::to_string(&all).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(ObserveResponse { deployed_json }))
     }
 

@@ -45,7 +45,8 @@ impl Process {
         Ok(process)
     }
 
-    fn open(pid: u32) -> io::Result<Option<Process>> {
+    /// The process with this pid, if it runs. Blocks.
+    pub(super) fn open(pid: u32) -> io::Result<Option<Process>> {
         let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
         };

@@ -80,7 +80,14 @@ impl Systemd {
             .parse()
             .map_err(io::Error::other)?;
         let pid_file = directory.pid_file(name, role);
-        directory.run(move |_| Process::record(pid, &pid_file)).await
+        let recording = directory.run(move |_| {
+            // The unit runs whether or not the file can be written.
+            Process::record(pid, &pid_file).or_else(|error| {
+tracing::warn!(%error, unit, "the process has no pid file, so the next agent will restart it");
+Process::open(pid)
+})
+        });
+        recording.await
     }
 
     pub(super) async fn stop(&self, name: &str, role: Role) -> io::Result<()> {

@@ -210,7 +210,9 @@ impl Supervisor {
             .counters
             .process_failures
             .fetch_add(1, Ordering::Relaxed);
-        self.entry.health().ended(role, why, self.shared.env.now());
+        self.entry
+            .health()
+            .ended(role, why, self.shared.env.now(), self.shared.restart_after);
     }
 
     /// Waits until a process has ended. Cancel-safe.

@@ -31,7 +31,7 @@ pub(crate) struct Observer {
     /// Each site's containers as it last reported them.
     known: BTreeMap<String, Vec<Container>>,
     site_timers: Timers<bool>,
-    container_timers: Timers<(Discriminant<Role>, Discriminant<Status>, String)>,
+    container_timers: Timers<(Discriminant<Role>, Discriminant<Status>, String, bool)>,
 }
 
 /// Since when each name has been in its state.
@@ -123,6 +123,7 @@ impl Observer {
                 discriminant(&seen.role),
                 discriminant(&seen.container.status),
                 seen.container.incarnation.clone(),
+                seen.container.address_problem.is_some(),
             );
             seen.lasted = self.container_timers.lasted(seen.name(), state, now);
         }
@@ -156,6 +157,8 @@ impl Observer {
                     status: Status::Running,
                     outdated: false,
                     has_data: true,
+                    address_problem: None,
+                    leaves_addresses: false,
                 }]
             });
         }

@@ -180,6 +180,7 @@ fn answering<'a>(now: &Situation<'a>) -> impl Iterator<Item = (&'a Seen, &'a Pro
 pub(super) fn preference<'a>(now: &Situation<'_>, seen: &'a Seen) -> impl Ord + use<'a> {
     (
         seen.is_running(),
+        seen.container.address_problem.is_none(),
         now.is_wanted(seen),
         !seen.container.outdated,
         now.is_home(&seen.site),

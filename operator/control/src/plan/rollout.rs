@@ -10,6 +10,11 @@ use redoubt_workload::ANSWER_LIFE;
 use std::time::Duration;
 
 pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
+    for seen in now.observed.containers.iter().filter(|seen| seen.is_reported) {
+        if let Some(problem) = &seen.container.address_problem {
+            plan.wait(format!("{} can't hold the virtual IP {problem}", seen.name()));
+        }
+    }
     let Some(master) = now.master else { return };
     let is_well = |seen: &&Seen| seen.is_running() && (seen.is_replica() || now.is_master(seen));
     let staying: Vec<_> = now
@@ -59,14 +64,18 @@ fn move_master(now: &Situation<'_>, master: &Seen, standbys: &[&Seen], is_outdat
     let (name, instance) = (master.name(), &now.record.instance);
     let site = now.observed.sites.get(&master.site);
     let lacks_agent = site.is_some_and(|site| site.is_silent() && site.lasted >= now.patience.down);
+    let lacks_address = master.container.address_problem.is_some() && master.lasted >= now.patience.down;
     let mut candidates = standbys.to_vec();
+    candidates.retain(|seen| seen.container.address_problem.is_none());
     candidates.retain(|seen| {
         !now.record.condemned.contains(&seen.site) && seen.probe.as_ref().is_none_or(|probe| !probe.is_saving)
     });
     let why = if !now.is_wanted(master) {
         format!("the master {name} is to be removed")
-    } else if lacks_agent && !instance.server.addresses.is_empty() {
+    } else if lacks_agent && !master.container.leaves_addresses && !instance.server.addresses.is_empty() {
         format!("the agent of the master {name} does not answer, and the virtual IP needs one")
+    } else if lacks_address {
+        format!("the master {name} can't hold the virtual IP")
     } else if is_outdated {
         format!("the master {name} has earlier settings")
     } else if !now.is_home(&master.site) && now.patience.failback < Duration::MAX {

@@ -120,6 +120,45 @@ fn design_1_rows_for_plain_servers() {
     ]);
 }
 
+/// Gives the instance a virtual IP. The rollout leaves the master on a2.
+fn add_address(world: &mut World) {
+    // The parser would refuse it beside Kubernetes. Here west-0 only stands for a third host.
+    let instance = world.declaration.instances.get_mut("orders").unwrap();
+    instance.server.addresses.push(redoubt_workload::Address {
+        ip: [10, 0, 0, 1].into(),
+        prefix: 24,
+    });
+    world.run(100);
+    assert_eq!(world.serving().as_deref(), Some("a2"));
+}
+
+fn unplug(world: &mut World, sites: &[&str]) {
+    add_address(world);
+    world.unplugged = sites.iter().map(|site| (*site).to_owned()).collect();
+    assert!(world.step().waits[0].contains("can't hold the virtual IP 10.0.0.1: no link"));
+}
+
+fn stop_masters_agent(world: &mut World, leaves_addresses: bool) {
+    add_address(world);
+    (world.mute, world.leaves_addresses) = (["a2".to_owned()].into(), leaves_addresses);
+}
+
+#[test]
+#[rustfmt::skip]
+fn design_2_rows_for_virtual_ips() {
+    check(true, &[
+        ("the master's link has just failed", |w| unplug(w, &["a2"]), 3, ""),
+        ("it stays down", |w| unplug(w, &["a2"]), 99, "demote a2, promote a1"),
+        ("so does the best standby's", |w| unplug(w, &["a1", "a2"]), 999, "demote a2, promote west-0"),
+        ("no host can hold the address", |w| unplug(w, &["a1", "a2", "west"]), 999, ""),
+        ("only a standby can't", |w| unplug(w, &["a1"]), 999, ""),
+        ("the master's agent stops", |w| stop_masters_agent(w, false), 99, "demote a2, promote a1"),
+        ("it leaves the address", |w| stop_masters_agent(w, true), 99, ""),
+        ("it never returns", |w| stop_masters_agent(w, true), 999,
+            "deploy 1 container to a3; demote a2, promote a1"),
+    ]);
+}
+
 #[derive(Clone, Debug)]
 enum Happening {
     Operate(Luck, usize),

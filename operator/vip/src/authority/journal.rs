@@ -10,6 +10,10 @@ use redoubt_types::{BootTime, ClusterId, JournalName};
 use std::collections::BTreeMap;
 use std::io;
 
+/// A node's answer begins like this while it opens or repairs its copy, or waits for room. The client reports that answer and a broken
+/// connection as the same error, so only the text tells them apart.
+const COPY_IS_CLOSED: &str = "this node ";
+
 pub(super) struct WriterWatch {
     host: String,
     polls: Polls<Description>,
@@ -74,13 +78,14 @@ impl Probe for NodeProbe {
         Ok(self.client(env, vec![node.to_owned()]))
     }
 
-    async fn ask(&self, client: &mut Client, node: &str) -> io::Result<Option<Description>> {
+    async fn ask(&mut self, client: &mut Client, node: &str) -> io::Result<Option<Description>> {
         match client.describe_node(node, false).await {
             Ok(description) => Ok(Some(description)),
             Err(ClientError::Refused {
                 reason: Reason::NotReady | Reason::NotBootstrapped | Reason::UnknownJournal | Reason::Damaged,
                 ..
             }) => Ok(None),
+            Err(ClientError::Unavailable(why)) if why.starts_with(COPY_IS_CLOSED) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         }
     }

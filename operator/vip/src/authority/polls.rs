@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Asks one voter.
+/// Asks one voter. Each voter has its own clone, which outlasts its connections.
 pub(super) trait Probe: Clone + Send + Sync + 'static {
     type Connection: Send;
     type Answer: Send + Sync;
@@ -20,7 +20,7 @@ pub(super) trait Probe: Clone + Send + Sync + 'static {
 
     /// MUST return `None` only if the voter is in no state to appoint a master.
     fn ask(
-        &self,
+        &mut self,
         connection: &mut Self::Connection,
         voter: &str,
     ) -> impl Future<Output = io::Result<Option<Self::Answer>>> + Send;
@@ -75,7 +75,7 @@ impl<A: Send + Sync + 'static> Polls<A> {
 
 async fn poll<P: Probe>(
     env: Env,
-    probe: P,
+    mut probe: P,
     voter: String,
     seat: usize,
     ballots: watch::Sender<Vec<Ballot<P::Answer>>>,
@@ -85,7 +85,7 @@ async fn poll<P: Probe>(
     loop {
         let asked = env.now();
         let asking = async {
-            match ask(&env, &probe, &voter, &mut connection).await {
+            match ask(&env, &mut probe, &voter, &mut connection).await {
                 Err(_) if refuses_connections(&env, &voter).await => Ok(None),
                 outcome => outcome,
             }
@@ -109,7 +109,7 @@ async fn poll<P: Probe>(
 /// Asks once. A failure or a cancellation closes the connection.
 async fn ask<P: Probe>(
     env: &Env,
-    probe: &P,
+    probe: &mut P,
     voter: &str,
     idle: &mut Option<P::Connection>,
 ) -> io::Result<Option<P::Answer>> {

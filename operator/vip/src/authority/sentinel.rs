@@ -2,6 +2,7 @@
 
 use super::Voters;
 use super::polls::{Polls, Probe};
+use super::resolver::{Resolver, look_up};
 use crate::decide::Vote;
 use crate::limits::REPLY_BYTES_MAX;
 use crate::network::Network;
@@ -22,6 +23,7 @@ impl SentinelWatch {
         let probe = SentinelProbe {
             master: master.to_owned(),
             password: password.map(str::to_owned),
+            resolver: Resolver::default(),
         };
         SentinelWatch(Polls::start(env, sentinels, &probe))
     }
@@ -41,6 +43,7 @@ impl SentinelWatch {
 struct SentinelProbe {
     master: String,
     password: Option<String>,
+    resolver: Resolver,
 }
 
 impl Probe for SentinelProbe {
@@ -55,7 +58,7 @@ impl Probe for SentinelProbe {
         Ok(connection)
     }
 
-    async fn ask(&self, connection: &mut Box<dyn Conn>, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
+    async fn ask(&mut self, connection: &mut Box<dyn Conn>, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
         let reply = call(connection, &["SENTINEL", "get-master-addr-by-name", &self.master]).await?;
         if reply == Value::Null {
             return Ok(None);
@@ -63,10 +66,8 @@ impl Probe for SentinelProbe {
         let host = reply.as_array().and_then(|address| address.first()?.as_str());
         let host = host.ok_or_else(|| io::Error::other("the reply is not an address"))?;
         // With `announce-hostnames`, it is a name.
-        let addresses = tokio::net::lookup_host((host, 0)).await?;
-        Ok(Some(
-            addresses.map(|address| address.ip().to_canonical()).collect(),
-        ))
+        let found = self.resolver.resolve(host, look_up(host.to_owned())).await;
+        found.map(Some).map_err(io::Error::other)
     }
 }
 
@@ -95,9 +96,10 @@ mod tests {
 
     #[tokio::test]
     async fn design_2_rows_of_sentinel_replies() {
-        let probe = SentinelProbe {
+        let mut probe = SentinelProbe {
             master: "orders".to_owned(),
             password: None,
+            resolver: Resolver::default(),
         };
         let endless = format!("$99999\r\n{}", "x".repeat(REPLY_BYTES_MAX));
         let rows = [

@@ -4,7 +4,7 @@ use super::{Settings, VirtualIp};
 use crate::authority::Watches;
 use crate::decide::{Decision, Situation, Verdict, decide};
 use crate::kernel::Kernel;
-use crate::limits::{RENEW_EVERY, TALLY_EVERY};
+use crate::limits::{FAILURE_MEMORY, RENEW_EVERY, TALLY_EVERY};
 use crate::network::Network;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
@@ -21,6 +21,8 @@ pub(super) struct Report {
     pub(super) is_held: bool,
     pub(super) problem: Option<String>,
     announced: Option<BootTime>,
+    /// When and why the last try to add it failed.
+    failure: Option<(BootTime, String)>,
 }
 
 pub(super) struct Rounds {
@@ -109,9 +111,7 @@ impl Rounds {
         let (mut reports, mut kept) = (BTreeMap::new(), Vec::new());
         for vip in self.wanted.clone() {
             let last = self.reports.borrow().get(&vip.ip).cloned();
-            let (report, link) = self
-                .keep(&vip, last.as_ref().and_then(|last| last.announced))
-                .await;
+            let (report, link) = self.keep(&vip, last.as_ref()).await;
             report.log_changes(vip.ip, last.as_ref());
             reports.insert(vip.ip, report);
             kept.extend(link.map(|link| (link, vip.ip)));
@@ -126,7 +126,8 @@ impl Rounds {
     }
 
     /// Adds, renews and announces an address as decided. Also returns the interface that is to keep it.
-    async fn keep(&mut self, vip: &VirtualIp, announced: Option<BootTime>) -> (Report, Option<u32>) {
+    async fn keep(&mut self, vip: &VirtualIp, last: Option<&Report>) -> (Report, Option<u32>) {
+        let announced = last.and_then(|last| last.announced);
         let (ip, now, network) = (vip.ip, self.env.now(), &self.network);
         let link = network.link_for(ip, vip.prefix, self.settings.interface.as_deref());
         let is_present = network
@@ -147,8 +148,13 @@ impl Rounds {
             is_held: false,
             problem: link.clone().err(),
             announced,
+            failure: last
+                .and_then(|last| last.failure.clone())
+                .filter(|(at, _)| now.since(*at) < FAILURE_MEMORY),
         };
         let (Ok(link), Decision::Keep | Decision::Announce) = (link, decision) else {
+            let remembered = report.failure.clone().map(|(_, why)| why);
+            report.problem = report.problem.or(self.check_privileges().err()).or(remembered);
             return (report, None);
         };
         let added = match is_present {
@@ -157,6 +163,7 @@ impl Rounds {
         };
         report.is_held = added.is_ok();
         report.problem = added.err().map(|error| problem("add", "CAP_NET_ADMIN", &error));
+        report.failure = report.problem.clone().map(|why| (now, why));
         if report.is_held && decision == Decision::Announce {
             match self.kernel.announce(link, ip) {
                 Ok(()) => report.announced = Some(now),
@@ -164,6 +171,13 @@ impl Rounds {
             }
         }
         (report, Some(link))
+    }
+
+    /// A standby must report a missing privilege before it is chosen as the master.
+    fn check_privileges(&mut self) -> Result<(), String> {
+        Kernel::may_add().map_err(|error| problem("add", "CAP_NET_ADMIN", &error))?;
+        let opened = self.kernel.packet_socket().map(drop);
+        opened.map_err(|error| problem("announce", "CAP_NET_RAW", &error))
     }
 
     async fn finish(&mut self) -> io::Result<()> {

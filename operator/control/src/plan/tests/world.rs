@@ -41,6 +41,9 @@ pub(super) struct World {
     pub(super) hidden: BTreeSet<String>,
     /// Sites that nobody can reach.
     pub(super) cut: BTreeSet<String>,
+    /// Sites that can't hold a virtual IP.
+    pub(super) unplugged: BTreeSet<String>,
+    pub(super) leaves_addresses: bool,
     /// The journal's writes, if it exists.
     pub(super) journal: Option<BTreeSet<u64>>,
     pub(super) has_quorum: bool,
@@ -77,6 +80,8 @@ impl World {
             mute: BTreeSet::new(),
             hidden: BTreeSet::new(),
             cut: BTreeSet::new(),
+            unplugged: BTreeSet::new(),
+            leaves_addresses: false,
             journal: None,
             has_quorum: true,
             writer: None,
@@ -191,8 +196,9 @@ impl World {
             .collect();
         for seen in &mut containers {
             let state = format!(
-                "{:?} {}",
+                "{:?} {:?} {}",
                 std::mem::discriminant(&seen.role),
+                seen.container.address_problem,
                 seen.container.incarnation
             );
             seen.lasted = self.lasted(seen.name().to_owned(), state);
@@ -278,6 +284,11 @@ impl World {
             },
             outdated: unit.kind != self.workloads[&unit.site].kind,
             has_data: false,
+            address_problem: self
+                .unplugged
+                .contains(&unit.site)
+                .then(|| "10.0.0.1: no link".to_owned()),
+            leaves_addresses: self.leaves_addresses,
         };
         Seen {
             site: unit.site.clone(),

@@ -122,6 +122,8 @@ impl Simulation {
                         .as_ref()
                         .is_some_and(|running| *running != server.workload),
                     has_data: server.disk.is_some(),
+                    address_problem: None,
+                    leaves_addresses: false,
                 },
             }
         };

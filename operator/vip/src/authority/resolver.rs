@@ -1,0 +1,77 @@
+//! Resolves the master's name. While the name stays the same, a DNS server that fails or hangs changes no vote.
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use std::net::IpAddr;
+
+type Resolution = Result<Vec<IpAddr>, String>;
+
+#[derive(Clone, Default)]
+pub(super) struct Resolver {
+    name: String,
+    known: Option<Vec<IpAddr>>,
+    /// A lookup takes a thread and can't be cancelled, so the next one begins only after it.
+    pending: Option<Shared<BoxFuture<'static, Resolution>>>,
+}
+
+impl Resolver {
+    /// The last known addresses of `name`, which `lookup` refreshes. It waits only if it knows none. Cancel-safe.
+    pub(super) async fn resolve(
+        &mut self,
+        name: &str,
+        lookup: impl Future<Output = Resolution> + Send + 'static,
+    ) -> Resolution {
+        if self.name != name {
+            *self = Resolver {
+                name: name.to_owned(),
+                ..Resolver::default()
+            };
+        }
+        let pending = self.pending.get_or_insert_with(|| lookup.boxed().shared());
+        let found = match &self.known {
+            None => pending.await,
+            Some(known) => match pending.now_or_never() {
+                None => return Ok(known.clone()),
+                Some(found) => found.or_else(|_| Ok(known.clone())),
+            },
+        };
+        (self.known, self.pending) = (found.clone().ok(), None);
+        found
+    }
+}
+
+pub(super) async fn look_up(name: String) -> Resolution {
+    let found = tokio::net::lookup_host((name.as_str(), 0)).await;
+    let addresses = found.map_err(|error| format!("resolve {name}: {error}"))?;
+    Ok(addresses.map(|address| address.ip().to_canonical()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
+
+    #[test]
+    fn design_2_rows_of_name_lookups() {
+        let at = |last: u8| Some(Ok(vec![IpAddr::from([10, 0, 0, last])]));
+        let (fails, hangs) = (|| Some(Err("no DNS".to_owned())), || None);
+        let rows = [
+            ("the first lookup", "a", at(1), at(1)),
+            ("DNS fails", "a", fails(), at(1)),
+            ("the name moves", "a", at(2), at(2)),
+            ("DNS hangs", "a", hangs(), at(2)),
+            ("that lookup still hangs", "a", at(3), at(2)),
+            ("another name fails", "b", fails(), fails()),
+            ("it hangs", "b", hangs(), hangs()),
+        ];
+        let mut resolver = Resolver::default();
+        for (situation, name, answer, expected) in rows {
+            let lookup = answer.map_or(pending().boxed(), |answer| ready(answer).boxed());
+            assert_eq!(
+                resolver.resolve(name, lookup).now_or_never(),
+                expected,
+                "{situation}"
+            );
+        }
+    }
+}

@@ -288,3 +288,45 @@ async fn design_1_a_task_survives_operator_and_agent_and_is_carried_out_once() {
     assert_eq!((event.operator.as_str(), event.result.as_str()), ("op-2", "done"));
     assert!(successor.log().contains(&format!("resuming: {TASK}")));
 }
+
+#[tokio::test]
+async fn design_1_what_others_have_is_left_alone() {
+    let Some(lab) = Lab::enter() else { return };
+    let (operator, _) = create(&lab, "").await;
+    lab.spawn(
+        "foreign",
+        B1.command(REDIS_SERVER)
+            .args(["--port", "7000", "--protected-mode", "no"]),
+    );
+    let mut foreign = eventually("a foreign server", PATIENCE, || CLIENT.connect("10.77.0.21:7000")).await;
+    let () = foreign.set("precious", 1).await.unwrap();
+
+    // `orders` leaves the file. One new instance wants its address, and another the foreign server's port.
+    lab.declare(&format!(
+        "{}
+        [rules]
+        two = {{ master = 'east', replicas = ['west'] }}
+        [instances]
+        cache = {{ rule = 'two', containers = 2, port = 7000, journal = false }}
+        carts = {{ rule = 'two', containers = 1, port = 8000, addresses = ['10.77.0.100/24'] }}",
+        clusters(&[A1, A2, B1])
+    ));
+    for line in [
+        "orders: it is missing from the declaration and keeps running",
+        "carts: instance orders still has the address 10.77.0.100",
+        "another server has its address",
+        "cache: start the ended processes on b1",
+    ] {
+        eventually(line, PATIENCE, || async {
+            operator.log().find(line).ok_or("not logged")
+        })
+        .await;
+    }
+    assert_eq!(foreign.incr("precious", 1).await, Ok(2));
+    assert!(
+        [A1, A2]
+            .iter()
+            .all(|host| !lab.workload_dir(*host, "carts").exists())
+    );
+    write("still served").await;
+}

@@ -18,6 +18,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
+/// The setting that holds [`Instance::mark`]. It has no effect on data, and can't change while the server runs.
+pub(crate) const MARK_SETTING: &str = "syslog-ident";
 const READ_EVERY: Duration = Duration::from_millis(250);
 
 /// A checked declaration.
@@ -86,6 +88,7 @@ impl Instance {
         } else {
             // Replicas vouch for a master that the operator can't reach, so they must hear from an idle one too.
             server.config.push("repl-ping-replica-period 1".to_owned());
+            server.config.push(format!("{MARK_SETTING} {}", self.mark()));
             Kind::Plain(server)
         };
         Workload {
@@ -93,6 +96,11 @@ impl Instance {
             containers,
             kind,
         }
+    }
+
+    /// What tells its plain servers from any other server that has their address.
+    pub(crate) fn mark(&self) -> String {
+        format!("redoubt-{}", self.name)
     }
 
     /// The key that differs from `earlier` and can't change while the instance runs.

@@ -9,6 +9,7 @@ pub(crate) use observer::Observer;
 use crate::record::{JournalEnd, Record};
 use redoubt_workload::{Container, Deployed, Status};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -20,6 +21,8 @@ pub(crate) struct Observed {
     pub(crate) journal: Journal,
     /// The journal nodes.
     pub(crate) endpoints: Vec<String>,
+    /// The virtual IPs that sites hold for other instances, each with that instance.
+    pub(crate) taken: BTreeMap<IpAddr, String>,
     /// How long this operator has watched the instance.
     pub(crate) watched: Duration,
 }

@@ -1,7 +1,7 @@
 //! Talks to plain servers. A server that answers with an error has refused; every other failure is transient.
 
 use crate::context::Context;
-use crate::declaration::Instance;
+use crate::declaration::{Instance, MARK_SETTING};
 use crate::observe::Probe;
 use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
@@ -29,6 +29,7 @@ const HEARD_SECONDS_MAX: u64 = 2;
 pub(crate) struct Servers {
     context: Arc<Context>,
     secret: Option<String>,
+    mark: String,
     pool: Pool<Connection>,
 }
 
@@ -37,6 +38,7 @@ impl Servers {
         Servers {
             context: Arc::clone(context),
             secret: instance.server.secret.clone(),
+            mark: instance.mark(),
             pool: Pool::default(),
         }
     }
@@ -64,7 +66,12 @@ impl Servers {
                 ])
                 .await?;
         }
-        Ok(server)
+        // Making somebody else's server a replica would erase its data.
+        let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;
+        match mark.as_array().and_then(|pair| pair.get(1)?.as_str()) == Some(&self.mark) {
+            true => Ok(server),
+            false => Err(transient("another server has its address")),
+        }
     }
 
     /// Asks a server for its state. The inner error says why one that answers is not ready.

@@ -9,9 +9,10 @@ use crate::server::Servers;
 use futures_util::future::join_all;
 use redoubt_executor::Failure;
 use redoubt_types::BootTime;
-use redoubt_workload::{Container, Kind, Poller, Sight, Status};
+use redoubt_workload::{Cell, Container, Kind, Poller, Sight, Sights, Status};
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -87,6 +88,7 @@ impl Observer {
     /// Observes within a second, whatever hangs. Answers to questions from before `since` don't count.
     pub(crate) async fn observe(&mut self, record: &Record, since: BootTime) -> Observed {
         let sights = self.context.fleet.look(since).await;
+        let taken = addresses_of_others(&sights, &record.instance);
         let mut sites: BTreeMap<_, _> = sights
             .into_iter()
             .map(|(name, sight)| (name, site(sight, &record.instance)))
@@ -132,6 +134,7 @@ impl Observer {
             containers,
             journal,
             endpoints: self.context.endpoints(),
+            taken,
             watched: now.since(self.began),
         }
     }
@@ -243,4 +246,26 @@ fn site(sight: Sight, instance: &Instance) -> SeenSite {
         load,
         lasted: Duration::ZERO,
     }
+}
+
+fn addresses_of_others(sights: &Sights, instance: &Instance) -> BTreeMap<IpAddr, String> {
+    let mut taken = BTreeMap::new();
+    for sight in sights.values() {
+        let Sight::Seen(all) = sight else { continue };
+        for other in all
+            .iter()
+            .map(|one| &one.workload)
+            .filter(|one| one.name != instance.name)
+        {
+            if let Kind::Cell(Cell { server, .. }) | Kind::Plain(server) = &other.kind {
+                taken.extend(
+                    server
+                        .addresses
+                        .iter()
+                        .map(|address| (address.ip, other.name.clone())),
+                );
+            }
+        }
+    }
+    taken
 }

@@ -13,8 +13,14 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     if let Some(master) = now.master.filter(|_| !now.record.instance.journal) {
         connect(now, &Target::of(master), plan);
     }
-    for (site, count) in &now.wanted {
-        deploy(now, site, *count, plan);
+    // The declaration can't show a clash with an instance that has left the file.
+    let mut addresses = now.record.instance.server.addresses.iter();
+    match addresses.find_map(|address| now.observed.taken.get_key_value(&address.ip)) {
+        Some((ip, other)) => plan.wait(format!("instance {other} still has the address {ip}")),
+        None => now
+            .wanted
+            .iter()
+            .for_each(|(site, count)| deploy(now, site, *count, plan)),
     }
     for seen in now.observed.containers.iter().filter(|seen| seen.is_reported) {
         restart(now, seen, plan);

@@ -243,6 +243,7 @@ impl World {
             containers,
             journal,
             endpoints: Vec::new(),
+            taken: BTreeMap::new(),
             watched: Duration::from_secs(self.now),
         }
     }

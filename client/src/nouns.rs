@@ -89,6 +89,11 @@ pub struct Cell {
     pub sentinel: String,
 }
 
+impl Cell {
+    /// [`Cell::unfit`] while the server loads a dataset. The operator tells such a cell from a hung one by this text.
+    pub const LOADING: &str = "its server is loading its data";
+}
+
 /// What became of a writer, or of the base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalEvent {

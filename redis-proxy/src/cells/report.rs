@@ -48,6 +48,9 @@ pub(crate) struct Reporter {
 
 /// Why a server that was looked at can't take over from `last`.
 fn unfit(look: &Look, last: Option<&Writer>, waits: &Waits) -> String {
+    if look.server.loading {
+        return Cell::LOADING.to_owned();
+    }
     if waits.refused {
         return waits.why.clone();
     }

@@ -3,7 +3,7 @@
 use super::{Journal, Role};
 use crate::context::Context;
 use crate::record::JournalEnd;
-use redoubt_client::{Client, ClientError, NodeStatus, Reason, Writer};
+use redoubt_client::{Cell, Client, ClientError, NodeStatus, Reason, Writer};
 use redoubt_executor::Failure;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -116,6 +116,7 @@ fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
             .iter()
             .any(|(replay, _, age)| *replay == cell.name && *age < REPORT_LIFE);
         let role = match (is_fed && !cell.server.is_empty(), cell.unfit.is_empty()) {
+            _ if cell.unfit == Cell::LOADING => Role::Unready(cell.unfit.clone()),
             (true, true) => Role::Replica {
                 offset: cell.offset.get(),
             },

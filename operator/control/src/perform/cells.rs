@@ -7,7 +7,7 @@ use crate::server::transient;
 use crate::task::{Effect, Target};
 use redoubt_client::{Client, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
-use redoubt_types::{Epoch, HolderId, Quota};
+use redoubt_types::{HolderId, Quota};
 use redoubt_workload::Sight;
 use std::ffi::OsString;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcom
     let (name, text) = job
         .context
         .executor
-        .run(command, || await_writer(job, client, None))
+        .run(command, || await_writer(job, client))
         .await?;
     if name == expected.container {
         return done(text, Effect::Promoted(expected));
@@ -76,13 +76,19 @@ pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcom
 pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure> {
     let (client, name) = (&job.context.client(&job.instance.name)?, to.container.as_str());
     let hand_over = || async move {
-        let before = client.describe(ASK).await.map_err(transient)?.writer;
-        if serving(&before).as_deref() == Some(name) {
-            return await_writer(job, client, None).await;
+        let mut described = client.describe(ASK).await.map_err(transient)?;
+        let (epoch, mut asked_leader) = (described.writer.epoch, None);
+        while described.writer.epoch == epoch && serving(&described.writer).as_deref() != Some(name) {
+            // A handover lives in the leader's memory, so a new leader must be asked again.
+            if described.leader != asked_leader && described.writer.serves() {
+                job.check_lease()?;
+                client.hand_over(Some(name), ASK).await.map_err(failure)?;
+                asked_leader = described.leader;
+            }
+            job.context.env.sleep(AGAIN).await;
+            described = client.describe(ASK).await.map_err(transient)?;
         }
-        job.check_lease()?;
-        client.hand_over(Some(name), ASK).await.map_err(failure)?;
-        await_writer(job, client, before.epoch).await
+        await_writer(job, client).await
     };
     let command = command(job, Weight::High, &format!("hand over to {name}"))
         .lasting(HANDOVER_MAX)
@@ -93,11 +99,11 @@ pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure>
     }
 }
 
-/// Waits until a cell serves in an epoch above `after`. Returns its name, and a sentence about it.
-async fn await_writer(job: &Job, client: &Client, after: Option<Epoch>) -> Result<(String, String), Failure> {
+/// Waits until a cell serves. Returns its name, and a sentence about it.
+async fn await_writer(job: &Job, client: &Client) -> Result<(String, String), Failure> {
     loop {
         let writer = client.describe(ASK).await.map_err(transient)?.writer;
-        if let (Some(name), Some(epoch)) = (serving(&writer), writer.epoch.filter(|_| writer.epoch > after)) {
+        if let (Some(name), Some(epoch)) = (serving(&writer), writer.epoch) {
             let text = format!("{name} serves in epoch {epoch}, and earlier masters are fenced");
             return Ok((name, text));
         }

@@ -31,7 +31,7 @@ MEMBER_EDITS ?= 100
 # The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
 FROM ?= ab4c7f6
 RELEASE ?= HEAD
-# The programs that people run, without what tests and benchmarks need.
+# The programs of a cluster, without the operator and without what tests and benchmarks need.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
 FUZZ_TARGETS := record values directory request pass reply stream psync
 TARGET := $(or $(CARGO_TARGET_DIR),target)
@@ -90,7 +90,7 @@ up: servers
 
 # An archive for any distribution, and a Debian package.
 packages:
-	$(CARGO) build --release $(PROGRAMS)
+	$(CARGO) build --release $(PROGRAMS) --package redoubt-agent --package redoubt-operator
 	packaging/build $(TARGET)/release $(TARGET)/packages
 
 down:
@@ -302,7 +302,7 @@ networks:
 	$(call installed,$(call commands,curl jq openssl),the commands of the manual need curl and jq and openssl,curl jq openssl)
 
 etcd:
-	$(call installed,$(call commands,etcd etcdctl),etcd and etcdctl are needed,etcd-server etcd-client)
+	$(call installed,$(call commands,etcd),etcd is needed,etcd-server)
 
 # A Kubernetes API server with its controller manager: from conda-forge, or built with Go.
 api-server: etcd

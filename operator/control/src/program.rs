@@ -58,7 +58,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     pub(crate) output: Output,
     /// Address that serves GET /metrics in the Prometheus text format.
-    #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_METRICS")]
     pub(crate) metrics: Option<String>,
     /// File with one line: the token that GET /metrics requires (Authorization: Bearer TOKEN).
     #[arg(long, value_name = "FILE")]

@@ -24,7 +24,7 @@ use world::{NODES, World};
 #[tokio::test]
 async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
     let Some(lab) = Lab::enter() else { return };
-    let (rounds, seed) = (setting("OPERATOR_ROUNDS", 4), setting("OPERATOR_SEED", 1));
+    let (rounds, seed) = (setting("OPERATOR_ROUNDS", 4), setting("OPERATOR_SEED", 349));
     println!("OPERATOR_ROUNDS={rounds} OPERATOR_SEED={seed}");
     let mut world = World::start(&lab).await;
     let mut roles = declared::reached(&lab).await;

@@ -22,6 +22,8 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 const REREAD_AFTER: Duration = Duration::from_millis(250);
 /// How long a step may be taken without planning it again.
 const PLAN_LIFE: Duration = Duration::from_millis(500);
+/// For this long after a restart, what the journal's leader knows may describe the earlier process.
+const RESTART_PAUSE: Duration = Duration::from_secs(7);
 /// How long one step keeps asking the service for a change, and how often.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
@@ -47,6 +49,12 @@ pub struct Quorum {
     /// The step of the last plan, until it is taken.
     planned: Option<Step>,
     planned_at: BootTime,
+    /// When a member was last restarted.
+    restarted_at: Option<BootTime>,
+    /// Whether a site runs an instance, which shows that a journal has existed.
+    sees_instances: bool,
+    /// Whether members of different clusters answered last time.
+    sees_two_clusters: bool,
     acted_at: BootTime,
 }
 
@@ -81,6 +89,9 @@ impl Quorum {
             outages: Outages::default(),
             nonce: env.random_nonzero(),
             planned: None,
+            restarted_at: None,
+            sees_instances: false,
+            sees_two_clusters: false,
             planned_at: env.now(),
             acted_at: env.now(),
         }
@@ -116,6 +127,9 @@ impl Quorum {
         self.nonce = self.env.random_nonzero();
         match (&*step.request, &self.adapter) {
             (Request::Host { host, workload, verb }, _) => {
+                if matches!(verb, Verb::Restart { .. }) {
+                    self.restarted_at = Some(self.env.now());
+                }
                 self.ask_host(host, token, action(host, workload, verb)).await
             }
             (Request::Change(change), _) => self.change(step, change).await,
@@ -130,6 +144,7 @@ impl Quorum {
     pub fn endpoints(&self) -> Vec<String> {
         let clients: BTreeSet<_> = match &self.roster {
             Some(roster) => roster.voters().filter_map(|voter| voter.client.clone()).collect(),
+            None if self.sees_two_clusters => BTreeSet::new(),
             None => self.targets.iter().map(|(_, client)| client.clone()).collect(),
         };
         clients.into_iter().collect()
@@ -153,7 +168,32 @@ impl Quorum {
             outages: &self.outages,
             nonce: self.nonce,
         };
-        Ok(planner.plan())
+        let plan = planner.plan();
+        Ok(self
+            .objection(&plan)
+            .map_or(plan, |why| Plan::Wait(why.to_owned())))
+    }
+
+    /// Why a step must wait, for reasons that the planner can't see.
+    fn objection(&self, plan: &Plan) -> Option<&'static str> {
+        let Plan::Take { step, .. } = plan else {
+            return None;
+        };
+        let has_just_restarted = self
+            .restarted_at
+            .is_some_and(|at| self.env.now().since(at) < RESTART_PAUSE);
+        match &*step.request {
+            Request::Bootstrap { cluster: None, .. } if self.sees_instances => Some(
+                "instances run, so a journal has existed: list its nodes, or run `redoubt bootstrap` to begin an empty one",
+            ),
+            Request::Host {
+                verb: Verb::Restart { .. },
+                ..
+            } if has_just_restarted && self.service == Service::Journal => {
+                Some("a member has just been restarted")
+            }
+            _ => None,
+        }
     }
 
     async fn read_file(&mut self) -> Result<MembersFile, Plan> {
@@ -174,6 +214,12 @@ impl Quorum {
 
     async fn observe(&mut self) -> Result<World, Failure> {
         let sights = self.fleet.look(self.acted_at).await;
+        self.sees_instances = sights.values().any(|sight| match sight {
+            Sight::Seen(all) => all
+                .iter()
+                .any(|one| matches!(one.workload.kind, Kind::Cell(_) | Kind::Plain(_))),
+            Sight::Silent(_) => false,
+        });
         let mut world = World::new(self.service, &sights);
         let listed = self.file.iter().flat_map(|file| &file.members);
         let listed = listed.map(|listed| (listed.address.clone(), listed.client.clone()));
@@ -231,6 +277,7 @@ impl Quorum {
             .answers
             .values()
             .filter_map(|answer| answer.cluster.as_ref());
+        self.sees_two_clusters = clusters.clone().collect::<BTreeSet<_>>().len() > 1;
         if let Some(roster) = report
             .roster
             .as_ref()

@@ -11,6 +11,8 @@ use std::time::Duration;
 const DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
 /// Cells and replays report at least once a second.
 const REPORT_LIFE: Duration = Duration::from_millis(2500);
+/// How a proxy reports a server that does not answer. One that is busy with a script does answer.
+const SERVER_IS_SILENT: &str = "the server can't be asked";
 
 #[derive(Clone)]
 pub(super) struct JournalView {
@@ -28,7 +30,6 @@ impl JournalView {
 
     pub(super) fn role(&self, cell: &str) -> Role {
         match &self.journal {
-            Journal::Found { writer, .. } if writer.as_deref() == Some(cell) => Role::Master,
             Journal::Found { .. } => self
                 .roles
                 .get(cell)
@@ -95,9 +96,15 @@ impl JournalReader {
             .description
             .as_ref()
             .and_then(|newer| serving(&newer.writer));
+        let mut roles = roles(&status);
+        roles.extend(
+            writer
+                .iter()
+                .map(|name| (name.clone(), role_of_writer(&status, name))),
+        );
         Ok(JournalView {
             journal: Journal::Found { writer, end },
-            roles: roles(&status),
+            roles,
         })
     }
 }
@@ -106,6 +113,15 @@ impl JournalReader {
 pub(crate) fn serving(writer: &Writer) -> Option<String> {
     let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
     (writer.serves() && has_lease).then(|| writer.holder_name.clone())
+}
+
+/// A proxy keeps its lease while its server hangs. Its reports then come late, so the last one counts at any age.
+fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
+    let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
+    match reports.min_by_key(|(_, age)| *age) {
+        Some((cell, _)) if cell.unfit.starts_with(SERVER_IS_SILENT) => Role::Silent(cell.unfit.clone()),
+        _ => Role::Master,
+    }
 }
 
 fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {

@@ -54,6 +54,11 @@ fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>) -> Choice<'a> {
         })
         .transpose()?;
     let from = &now.record.master.as_ref().ok_or("no cell serves yet")?.container;
+    if writer == Some(from.as_str()) {
+        return Err(format!(
+            "the master {from} holds the lease, but its server does not answer"
+        ));
+    }
     if let Some(serving) = serving {
         return Ok((serving, format!("the master {from} has lost its lease")));
     }

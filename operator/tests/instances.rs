@@ -313,7 +313,7 @@ async fn design_1_what_others_have_is_left_alone() {
     ));
     for line in [
         "orders: it is missing from the declaration and keeps running",
-        "carts: instance orders still has the address 10.77.0.100",
+        "carts: no cell serves yet; instance orders still has the address 10.77.0.100",
         "another server has its address",
         "cache: start the ended processes on b1",
     ] {

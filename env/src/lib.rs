@@ -17,6 +17,7 @@ pub mod ports;
 mod service_manager;
 pub mod sim_files;
 mod task;
+mod threads;
 
 pub use open_files::raise_open_files;
 pub use service_manager::ServiceState;
@@ -40,6 +41,8 @@ pub struct Env {
     net: Arc<dyn Net>,
     /// Instead of `net`, towards journal nodes.
     net_to_nodes: Option<Arc<dyn Net>>,
+    /// Empty until [`Env::with_threads`].
+    threads: Arc<[threads::Thread]>,
 }
 
 impl Env {
@@ -50,6 +53,7 @@ impl Env {
             files: Arc::new(RealFiles),
             net: Arc::new(RealNet),
             net_to_nodes: None,
+            threads: Arc::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The network seam: connectors and listeners are handed in, for RESP and gRPC alike.
 
+mod accepted;
 mod listeners;
 mod prepared;
 pub mod tls;
@@ -7,6 +8,7 @@ pub mod tls;
 pub use listeners::Listeners;
 pub use prepared::{Prepare, Prepared};
 
+use accepted::Accepted;
 use redoubt_types::limits::{TCP_KEEPALIVE_EVERY, TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_PROBES};
 use rustix::net::sockopt;
 use std::future::Future;
@@ -96,7 +98,7 @@ impl Listener for RealListener {
         Box::pin(async move {
             let (stream, peer) = self.0.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(stream) as Box<dyn Conn>, peer.to_string()))
+            Ok((Box::new(Accepted::new(stream)) as Box<dyn Conn>, peer.to_string()))
         })
     }
 

@@ -1,0 +1,74 @@
+//! An accepted socket, which moves to the runtime of the thread that uses it.
+//!
+//! Otherwise the accepting thread would poll every socket, and wake another thread for each event. The move happens below
+//! TLS, so it works for every kind of connection.
+
+use crate::threads;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+pub(super) struct Accepted {
+    /// `None` after a failed move.
+    stream: Option<TcpStream>,
+    thread: usize,
+}
+
+impl Accepted {
+    pub(super) fn new(stream: TcpStream) -> Self {
+        Accepted {
+            stream: Some(stream),
+            thread: threads::current(),
+        }
+    }
+
+    /// The socket, registered with the caller's runtime.
+    fn here(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        let thread = threads::current();
+        if self.thread != thread
+            && let Some(stream) = self.stream.take()
+        {
+            self.stream = Some(TcpStream::from_std(stream.into_std()?)?);
+            self.thread = thread;
+        }
+        Ok(Pin::new(self.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?))
+    }
+}
+
+impl AsyncRead for Accepted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.here()?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Accepted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.here()?.poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.here()?.poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.here()?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.here()?.poll_shutdown(cx)
+    }
+}

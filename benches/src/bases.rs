@@ -1,10 +1,10 @@
 //! Bases and what they are for, with a dataset of a gigabyte: how long a fold takes and what clients notice of it; a new replica and
 //! one that was away, beside Redis' own replication; and how long nobody is served after the master is killed.
 
-use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, ms};
+use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
 use crate::stock::markdown;
-use redoubt_tests::{DevCluster, Options, Server, connect, info_field, memory, try_connect};
+use redoubt_tests::{DevCluster, Options, Server, connect, free_port, info_field, memory, try_connect};
 use std::future::Future;
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ pub(crate) async fn run() -> Result<(), String> {
     })
     .await;
     let target = |port, keys| Target {
-        port,
+        address: local(port),
         waits: false,
         keys,
     };
@@ -134,7 +134,7 @@ async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u
         bytes: BYTES,
         rate: Some(RATE),
     };
-    let crowd = Crowd::connect(target.port, load.clients).await;
+    let crowd = Crowd::connect(target.address, load.clients).await;
     let (quiet, ()) = crowd.work(load, target, BEFORE, &[], || ()).await;
     let endpoints = cluster.endpoints().join(",");
     let begun = Instant::now();
@@ -152,18 +152,18 @@ async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u
         warm_up: Duration::ZERO,
         measured: Duration::from_secs(15),
     };
-    let crowd = Crowd::connect(target.port, load.clients).await;
+    let crowd = Crowd::connect(target.address, load.clients).await;
     let (took, (folding, ())) = tokio::join!(compact, crowd.work(load, target, during, &[], || ()));
     let replay = cluster.component("replay-1").pid.ok_or("replay is dead")?;
     Ok((quiet, folding, took?, memory(replay, "VmHWM")))
 }
 
-async fn tail(cluster: &DevCluster) -> u64 {
+pub(crate) async fn tail(cluster: &DevCluster) -> u64 {
     let described = cluster.journal().describe(LONGEST).await;
     described.map_or(u64::MAX, |d| d.position.tail.get())
 }
 
-async fn offset(port: u16, field: &str) -> u64 {
+pub(crate) async fn offset(port: u16, field: &str) -> u64 {
     let Ok(mut conn) = try_connect(port).await else {
         return 0;
     };
@@ -212,7 +212,7 @@ async fn full_sync<'a>(master: u16, end: impl Fn() -> Ahead<'a>) -> Result<(Serv
     Ok((replica, seconds, bytes))
 }
 
-async fn follow(replica: &Server, master: u16) {
+pub(crate) async fn follow(replica: &Server, master: u16) {
     let mut conn = connect(replica.port).await;
     let mut replicaof = redis::cmd("REPLICAOF");
     replicaof.arg("127.0.0.1").arg(master);
@@ -227,7 +227,7 @@ async fn catches_up<'a>(
     end: impl Fn() -> Ahead<'a>,
 ) -> Result<(u64, f64), String> {
     // Nobody listens there.
-    follow(replica, 1).await;
+    follow(replica, free_port()).await;
     let before = end().await;
     fill(written, BYTES).await;
     let bytes = end().await - before;

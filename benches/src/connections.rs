@@ -1,7 +1,7 @@
 //! Many clients at once: half of them idle, half with a request from time to time. What the proxy and its server need of memory,
 //! and how long the answers take.
 
-use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, ms};
+use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
 use crate::stock::markdown;
 use redoubt_tests::{DevCluster, Options, memory};
@@ -96,13 +96,13 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
     let pids = [pid("proxy-1"), pid("master-1")];
     let now = || pids.map(|pid| memory(pid, "VmRSS"));
     let target = Target {
-        port: cluster.port("proxy-1"),
+        address: local(cluster.port("proxy-1")),
         waits: false,
         keys: KEYS,
     };
     fill(target, BYTES).await;
     let before = now();
-    let mut idle = Crowd::connect(target.port, clients).await;
+    let mut idle = Crowd::connect(target.address, clients).await;
     let connected = now();
     let working = idle.split_off(clients - clients / 2);
     let load = Load {

@@ -1,11 +1,10 @@
 //! The load generator beside `redis-benchmark`, on one stock server: what it measures must not be itself.
 
 use crate::cpu;
-use crate::load::{Crowd, Load, Spell, Target, Test, fill};
+use crate::load::{Crowd, Load, Spell, Target, Test, fill, local, redis_benchmark};
 use crate::stock::markdown;
 use redoubt_tests::Server;
 use std::time::Duration;
-use tokio::process::Command;
 
 const ROUNDS: usize = 5;
 const KEYS: u64 = 100_000;
@@ -26,7 +25,7 @@ struct Round {
 pub(crate) async fn run() {
     let server = Server::start(&[]).await;
     let target = Target {
-        port: server.port,
+        address: local(server.port),
         waits: false,
         keys: KEYS,
     };
@@ -52,7 +51,7 @@ pub(crate) async fn run() {
                 for _ in 0..ROUNDS {
                     ours.push(own(load, target, &server).await);
                     let enough = ours.last().map_or(0.0, |r| r.per_second) * SPELL.measured.as_secs_f64();
-                    theirs.push(redis_benchmark(load, enough as u64, &server).await);
+                    theirs.push(stock(load, target, enough as u64, &server).await);
                 }
                 let mut name = load.name();
                 for (generator, rounds) in [("own", &mut ours), ("redis-benchmark", &mut theirs)] {
@@ -80,7 +79,7 @@ async fn own(load: Load, target: Target, server: &Server) -> Round {
         ("server".to_owned(), server.pid()),
         ("load".to_owned(), std::process::id()),
     ];
-    let crowd = Crowd::connect(target.port, load.clients).await;
+    let crowd = Crowd::connect(target.address, load.clients).await;
     let (run, ()) = crowd.work(load, target, SPELL, &processes, || ()).await;
     assert_eq!(run.first_wrong, None);
     Round {
@@ -90,54 +89,14 @@ async fn own(load: Load, target: Target, server: &Server) -> Round {
 }
 
 /// One round of `redis-benchmark`, of so many operations.
-async fn redis_benchmark(load: Load, operations: u64, server: &Server) -> Round {
-    let test = if load.test == Test::Set { "set" } else { "get" };
+async fn stock(load: Load, target: Target, operations: u64, server: &Server) -> Round {
     let processes = [("server".to_owned(), server.pid())];
     let (before, children) = (cpu::times(&processes), cpu::of_ended_children());
-    let output = Command::new("redis-benchmark")
-        .args([
-            "-h",
-            "127.0.0.1",
-            "-p",
-            &server.port.to_string(),
-            "-t",
-            test,
-            "--csv",
-        ])
-        .args(["-c", &load.clients.to_string(), "-P", &load.pipeline.to_string()])
-        .args(["-d", &load.bytes.to_string(), "-r", &KEYS.to_string()])
-        .args(["-n", &operations.to_string()])
-        .output()
-        .await
-        .expect("redis-benchmark runs");
-    assert!(output.status.success(), "redis-benchmark: {output:?}");
+    let per_second = redis_benchmark::per_second(load, target, operations).await;
     let of_server = cpu::per_operation(&before, &cpu::times(&processes), operations);
     let of_generator = (cpu::of_ended_children() - children) * 1e6 / operations as f64;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Round {
-        // Its own count leaves out how long it takes to start.
-        per_second: parse(&text, test).unwrap_or_else(|| panic!("redis-benchmark printed {text:?}")),
+        per_second,
         cpu: [of_server.get("server").copied().unwrap_or_default(), of_generator],
-    }
-}
-
-/// Operations a second, in `"test","rps","avg_latency_ms",…` and lines of that kind.
-fn parse(text: &str, test: &str) -> Option<f64> {
-    let name = format!("\"{}\",", test.to_uppercase());
-    let line = text.lines().find_map(|line| line.strip_prefix(&name))?;
-    line.split(',').next()?.trim_matches('"').parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reads_what_redis_benchmark_prints() {
-        let text = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\"p95_latency_ms\",\
-                    \"p99_latency_ms\",\"max_latency_ms\"\n\
-                    \"SET\",\"83333.33\",\"0.3\",\"0.1\",\"0.295\",\"0.4\",\"0.511\",\"1.2\"\n";
-        assert_eq!(parse(text, "set"), Some(83333.33));
-        assert_eq!(parse(text, "get"), None);
     }
 }

@@ -1,15 +1,15 @@
 //! What journals cost when they share three nodes, beside three separate nodes for each, and how much one disturbs another.
 //!
-//! Each row is printed as soon as it is measured. A part that fails or runs out of time leaves a row that says so.
+//! Each row is printed as soon as it is measured. A part that fails or runs out of time or disk space leaves a row that says so.
 
 mod machine;
 mod rig;
 
-use crate::load::{Crowd, Load, Run, Spell, Target, Test, ms};
+use crate::load::{Crowd, Load, Run, Spell, Target, Test, local, ms};
 use crate::open::mib;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
-use machine::{Activity, watch};
+use machine::{Activity, disk_runs_out, watch};
 use redoubt_tests::{Cell, Usage};
 use rig::{Layout, Rig};
 use std::panic::AssertUnwindSafe;
@@ -118,10 +118,11 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
 
 /// Runs one part of the benchmark. Returns why it failed, if it did.
 async fn attempt(name: &str, until: Instant, part: impl Future<Output = ()>) -> Option<String> {
-    let why = match tokio::time::timeout_at(until, AssertUnwindSafe(part).catch_unwind()).await {
-        Ok(Ok(())) => return None,
-        Ok(Err(_)) => "failed",
-        Err(_) => "ran out of time",
+    let why = tokio::select! {
+        biased;
+        () = disk_runs_out() => "ran out of disk space",
+        ended = AssertUnwindSafe(part).catch_unwind() => ended.err().map(|_| "failed")?,
+        () = tokio::time::sleep_until(until) => "ran out of time",
     };
     println!("| {name}: the remaining rows {why} |");
     Some(format!("{name}: {why}"))
@@ -230,11 +231,11 @@ impl Bench {
 
     async fn drive(&self, cell: &Cell, load: Load, delay: Duration) -> Run {
         let target = Target {
-            port: cell.port,
+            address: local(cell.port),
             waits: false,
             keys: 1000,
         };
-        let crowd = Crowd::connect(cell.port, load.clients).await;
+        let crowd = Crowd::connect(target.address, load.clients).await;
         tokio::time::sleep(delay).await;
         let (run, ()) = crowd.work(load, target, self.spell, &[], || ()).await;
         assert_eq!(run.first_wrong, None, "a client failed");

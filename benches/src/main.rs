@@ -8,6 +8,7 @@
 
 mod append;
 mod bases;
+mod catch_up;
 mod connections;
 mod cpu;
 mod generator;
@@ -16,10 +17,13 @@ mod load;
 mod nodes;
 mod open;
 mod stock;
+mod targets;
+mod threads;
 
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Compares Redoubt with what does less.
 #[derive(Parser)]
@@ -30,6 +34,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum What {
+    /// The main figures, and whether each reaches its goal.
+    Targets(targets::Wanted),
     /// A whole cluster beside stock servers, and beside a proxy that keeps nothing.
     Stock(stock::Wanted),
     /// The load generator of `stock` beside redis-benchmark.
@@ -58,6 +64,8 @@ enum What {
     },
     /// A fold, full syncs, catching up and a killed master, with a gigabyte.
     Bases,
+    /// Only a replica that catches up, beside the replication of a stock master.
+    CatchUp(catch_up::Wanted),
     /// Many journals on three nodes, beside separate nodes for each.
     Journals(journals::Wanted),
     /// One node of the bare quorum append: used by `append`.
@@ -73,10 +81,12 @@ enum What {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let done = match Args::parse().what {
+        What::Targets(wanted) => until_interrupted(targets::run(wanted)).await,
+        What::CatchUp(wanted) => until_interrupted(catch_up::run(wanted)).await,
         What::Stock(wanted) => stock::run(wanted).await,
         What::Connections { clients } => connections::run(clients).await,
         What::Bases => bases::run().await,
-        What::Journals(wanted) => journals::run(wanted).await,
+        What::Journals(wanted) => until_interrupted(journals::run(wanted)).await,
         What::Generator => {
             generator::run().await;
             Ok(())
@@ -110,5 +120,17 @@ async fn main() -> ExitCode {
             eprintln!("{what}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Drops a benchmark at SIGINT or SIGTERM, which ends its processes and removes its files.
+async fn until_interrupted(benchmark: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    let [mut interrupt, mut terminate] = [SignalKind::interrupt(), SignalKind::terminate()]
+        .map(|kind| signal(kind).expect("a signal handler"));
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err("interrupted".to_owned()),
+        _ = terminate.recv() => Err("terminated".to_owned()),
+        done = benchmark => done,
     }
 }

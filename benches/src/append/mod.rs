@@ -25,9 +25,52 @@ pub(crate) const PAYLOADS: [usize; 4] = [128, 4 << 10, 64 << 10, 1 << 20];
 pub(crate) const DEPTHS: [usize; 3] = [1, 16, 256];
 
 /// The bare one, seen from outside.
-struct Bare {
+pub(crate) struct Bare {
     stream: TcpStream,
     answered: u64,
+    nodes: [Program; 3],
+    _dir: tempfile::TempDir,
+}
+
+impl Bare {
+    /// Starts its three nodes on ports of the block at `base`.
+    pub(crate) async fn start(base: u16) -> Bare {
+        let program = std::env::current_exe().expect("this program's path");
+        let dir = tempfile::tempdir().expect("a directory");
+        let ports = [base + 201, base + 211, base + 212];
+        let start = |i: usize| {
+            let file = dir.path().join(i.to_string());
+            let port = ports[i].to_string();
+            let followers = [ports[1].to_string(), ports[2].to_string()];
+            let mut args = vec!["bare-node", &port, file.to_str().expect("a path")];
+            if i == 0 {
+                args.extend(followers.iter().map(String::as_str));
+            }
+            Program::start(program.to_str().expect("a path"), &args, &dir.path().join("log"))
+        };
+        let nodes = [start(0), start(1), start(2)];
+        let stream = loop {
+            match TcpStream::connect(("127.0.0.1", ports[0])).await {
+                Ok(stream) => break stream,
+                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+            }
+        };
+        stream.set_nodelay(true).expect("a socket option");
+        Bare {
+            stream,
+            answered: 0,
+            nodes,
+            _dir: dir,
+        }
+    }
+
+    fn processes(&self) -> Vec<(String, u32)> {
+        let names = ["leader", "follower-1", "follower-2"].map(str::to_owned);
+        names
+            .into_iter()
+            .zip(self.nodes.iter().map(Program::pid))
+            .collect()
+    }
 }
 
 impl Target for Bare {
@@ -85,32 +128,8 @@ fn processes(nodes: &Nodes, writer: &Writer) -> Vec<(String, u32)> {
 pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usize]) {
     let rounds = rounds.unwrap_or(ROUNDS);
     let base = free_base();
-    let dir = tempfile::tempdir().expect("a directory");
-    let ports = [base + 201, base + 211, base + 212];
-    let start = |i: usize| {
-        let file = dir.path().join(i.to_string());
-        let port = ports[i].to_string();
-        let followers = [ports[1].to_string(), ports[2].to_string()];
-        let mut args = vec!["bare-node", &port, file.to_str().expect("a path")];
-        if i == 0 {
-            args.extend(followers.iter().map(String::as_str));
-        }
-        Program::start("redoubt-bench", &args, &dir.path().join("log"))
-    };
-    let bare_nodes = [start(0), start(1), start(2)];
-    let theirs: Vec<(String, u32)> = ["leader", "follower-1", "follower-2"]
-        .into_iter()
-        .zip(&bare_nodes)
-        .map(|(name, p)| (name.to_owned(), p.pid()))
-        .collect();
-    let stream = loop {
-        match TcpStream::connect(("127.0.0.1", ports[0])).await {
-            Ok(stream) => break stream,
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    };
-    stream.set_nodelay(true).expect("a socket option");
-    let mut bare = Bare { stream, answered: 0 };
+    let mut bare = Bare::start(base).await;
+    let theirs = bare.processes();
 
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
@@ -167,5 +186,4 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
         }
     }
     println!("{table}");
-    drop(bare_nodes);
 }

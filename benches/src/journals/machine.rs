@@ -40,10 +40,26 @@ pub(super) async fn watch(pids: &[u32], period: Duration) -> Activity {
     }
 }
 
+fn free_disk() -> u64 {
+    let disk = rustix::fs::statvfs(std::env::temp_dir()).expect("a temporary directory");
+    disk.f_bavail * disk.f_frsize
+}
+
+/// How many more bytes of the disk the benchmark may take.
+pub(super) fn disk_to_spare() -> u64 {
+    free_disk().saturating_sub(FREE_BYTES_MIN)
+}
+
+/// Returns once half of the space that must stay free is gone. Nobody knows beforehand how much an unlimited load writes.
+pub(super) async fn disk_runs_out() {
+    while free_disk() >= FREE_BYTES_MIN / 2 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// What the machine lacks for more idle processes, if anything.
 pub(super) async fn shortage() -> Option<String> {
-    let disk = rustix::fs::statvfs(std::env::temp_dir()).expect("a temporary directory");
-    if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN {
+    if disk_to_spare() == 0 {
         return Some("the disk is nearly full".to_owned());
     }
     let memory = std::fs::read_to_string("/proc/meminfo").expect("/proc is mounted");

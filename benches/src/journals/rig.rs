@@ -1,12 +1,14 @@
 //! The nodes and cells that are measured. They grow as far as the machine holds them.
 
-use super::machine::shortage;
+use super::machine::{disk_to_spare, shortage};
 use futures_util::future::join_all;
 use redoubt_tests::{Cell, NodeSet};
 use std::time::{Duration, Instant};
 
 /// Separate nodes get the editlogs of a named journal. With the defaults, each would take 200 MB of disk.
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
+/// Disk space of one journal on three nodes: four preallocated editlogs on each, one more for the load, and metadata.
+const JOURNAL_BYTES: u64 = 3 * (24 << 20);
 /// Sets of nodes, or cells, that start between two looks at the machine.
 const STEP: usize = 10;
 /// How long sets of nodes, or cells, are added at most.
@@ -62,8 +64,16 @@ impl Rig {
         self.sets.iter().flat_map(NodeSet::pids).collect()
     }
 
-    /// Gives an empty rig `count` journals, or as many sets of nodes as the machine holds.
+    /// Gives an empty rig `count` journals, or as many as the machine holds.
     pub(super) async fn add_journals(&mut self, count: usize) {
+        // Nodes preallocate in the background. The free space is therefore divided before the first one starts.
+        let fit = (disk_to_spare() / JOURNAL_BYTES) as usize;
+        assert!(fit >= count.min(2), "the disk is nearly full");
+        if fit < count {
+            self.limits
+                .push(format!("the disk has room for only {fit} journals"));
+        }
+        let count = count.min(fit);
         match self.layout {
             Layout::Shared => {
                 let names: Vec<String> = (0..count).map(|n| format!("shop-{n}")).collect();

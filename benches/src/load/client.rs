@@ -2,6 +2,7 @@
 
 use super::commands::Requests;
 use super::{Load, Tally, Target};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,8 +29,8 @@ pub(super) struct Client {
 
 impl Client {
     /// Connects, and sees that it is served.
-    pub(super) async fn connect(port: u16, seed: u64) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await;
+    pub(super) async fn connect(address: SocketAddr, seed: u64) -> Self {
+        let stream = TcpStream::connect(address).await;
         let mut stream = stream.unwrap_or_else(|e| panic!("client {seed} can't connect: {e}"));
         stream.set_nodelay(true).expect("a socket's option");
         let served = async {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// Digits of a key's number, and of what a value begins with.
 const DIGITS: usize = 12;
 /// Begins a key: not as `redis-benchmark` begins its own, whose values are others.
-const PREFIX: &[u8] = b"row:";
+pub(super) const PREFIX: &str = "row:";
 
 /// What an answer counts as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Requests {
     /// For values of `bytes` bytes; `waits` for one replica to have each write.
     pub(crate) fn new(bytes: usize, waits: bool) -> Self {
         assert!(bytes >= DIGITS, "a value has room for its key's number");
-        let key = [PREFIX, &[b'0'; DIGITS]].concat();
+        let key = [PREFIX.as_bytes(), &[b'0'; DIGITS]].concat();
         let key = [format!("${}\r\n", key.len()).as_bytes(), &key, b"\r\n"].concat();
         let head = format!("${bytes}\r\n").into_bytes();
         let set_head = [&b"*3\r\n$3\r\nSET\r\n"[..], &key, &head].concat();

@@ -5,11 +5,14 @@
 
 mod client;
 mod commands;
+pub(crate) mod redis_benchmark;
 
 use crate::cpu::{self, Times};
+use crate::threads::{ThreadUse, Threads};
 use client::{Client, Pace};
 use commands::Kind;
 use hdrhistogram::Histogram;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -86,11 +89,16 @@ impl Load {
 /// What the load is put on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
-    pub(crate) port: u16,
+    pub(crate) address: SocketAddr,
     /// Whether each write has a `WAIT 1 0` behind it, whose answer it waits for.
     pub(crate) waits: bool,
     /// Keys that there are.
     pub(crate) keys: u64,
+}
+
+/// The address of a port on loopback.
+pub(crate) fn local(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
 }
 
 /// How long a load is put on.
@@ -117,6 +125,8 @@ pub(crate) struct Run {
     pub(crate) first_wrong: Option<String>,
     /// CPU time per operation of each process, microseconds.
     pub(crate) cpu: Times,
+    /// What each of their threads used per operation, the busiest first.
+    pub(crate) threads: Vec<ThreadUse>,
 }
 
 impl Run {
@@ -169,7 +179,7 @@ pub(crate) struct Crowd(Vec<Client>);
 
 impl Crowd {
     /// Connects `count` clients, and sees that each is served.
-    pub(crate) async fn connect(port: u16, count: usize) -> Crowd {
+    pub(crate) async fn connect(address: SocketAddr, count: usize) -> Crowd {
         let all = async {
             let (mut clients, mut connecting) = (Vec::with_capacity(count), JoinSet::new());
             for n in 0..count {
@@ -178,7 +188,7 @@ impl Crowd {
                 {
                     clients.push(client.expect("no task fails"));
                 }
-                connecting.spawn(Client::connect(port, n as u64));
+                connecting.spawn(Client::connect(address, n as u64));
             }
             clients.extend(connecting.join_all().await);
             clients
@@ -217,6 +227,7 @@ impl Crowd {
         }
         tokio::time::sleep(spell.warm_up).await;
         let lock = || tally.lock().expect("no client has failed");
+        let threads = Threads::of(processes);
         let (before, first) = (cpu::times(processes), Instant::now());
         let warm = std::mem::replace(&mut *lock(), Tally::new());
         tokio::time::sleep_until(end.into()).await;
@@ -227,10 +238,11 @@ impl Crowd {
             first_wrong,
         } = std::mem::replace(&mut *lock(), Tally::new());
         let (seconds, after, seen) = (first.elapsed().as_secs_f64(), cpu::times(processes), now());
+        let operations = sets.len() + gets.len();
+        let threads = Threads::of(processes).per_operation(&threads, operations);
         let ended = tokio::time::timeout(PATIENCE, working.join_all()).await;
         ended.unwrap_or_else(|_| panic!("{}: clients wait for answers for {PATIENCE:?}", load.name()));
         let late = std::mem::replace(&mut *lock(), Tally::new());
-        let operations = sets.len() + gets.len();
         let run = Run {
             operations,
             seconds,
@@ -239,6 +251,7 @@ impl Crowd {
             wrong: warm.wrong + wrong + late.wrong,
             first_wrong: warm.first_wrong.or(first_wrong).or(late.first_wrong),
             cpu: cpu::per_operation(&before, &after, operations),
+            threads,
         };
         (run, seen)
     }
@@ -246,7 +259,7 @@ impl Crowd {
 
 /// Gives every key of `target` a value of `bytes` bytes.
 pub(crate) async fn fill(target: Target, bytes: usize) {
-    let mut client = Client::connect(target.port, 0).await;
+    let mut client = Client::connect(target.address, 0).await;
     client
         .fill(target.keys, bytes)
         .await

@@ -12,7 +12,7 @@ use crate::load::{Crowd, Load, Spell, Test};
 use report::Measured;
 pub(crate) use report::markdown;
 use std::time::{Duration, Instant};
-use systems::{Kind, System};
+pub(crate) use systems::{GENERATOR, Kind, System};
 
 /// Rounds; the median is told.
 const ROUNDS: usize = 3;
@@ -109,12 +109,12 @@ impl Wanted {
 }
 
 /// Whether `one` is wanted.
-fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
+pub(crate) fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
     wanted.is_empty() || wanted.contains(one)
 }
 
 /// Whether a load is put on a system.
-fn is_measured(kind: Kind, load: Load) -> bool {
+pub(crate) fn is_measured(kind: Kind, load: Load) -> bool {
     match load.test {
         Test::Get | Test::Clean => !kind.reads_as_stock(),
         Test::Set | Test::Mix => true,
@@ -159,7 +159,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
 /// One round of one load on one system.
 async fn measure(system: &mut System, load: Load, spell: Spell) -> Measured {
     let target = system.target(load.bytes).await;
-    let crowd = Crowd::connect(target.port, load.clients).await;
+    let crowd = Crowd::connect(target.address, load.clients).await;
     tokio::time::sleep(SETTLE).await;
     let (run, ()) = crowd.work(load, target, spell, &system.processes(), || ()).await;
     Measured {

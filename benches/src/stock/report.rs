@@ -175,6 +175,7 @@ mod tests {
             wrong: 0,
             first_wrong: None,
             cpu,
+            threads: Vec::new(),
         };
         Measured {
             system,

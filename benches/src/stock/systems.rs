@@ -1,8 +1,10 @@
 //! The systems that are compared.
 
 use super::twemproxy::Twemproxy;
-use crate::load::{Target, fill};
+use crate::load::{Target, fill, local};
+use redoubt_client::Client;
 use redoubt_tests::{DevCluster, Options, Server, eventually, info_field};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Keys of a value's size: what all systems hold together stays below 2 GB.
@@ -10,6 +12,8 @@ const fn keys(bytes: usize) -> u64 {
     if bytes <= 1024 { 100_000 } else { 10_000 }
 }
 
+/// The name of this process among those of a system.
+pub(crate) const GENERATOR: &str = "load";
 /// How long replicas may take to follow.
 const FOLLOW_MAX: Duration = Duration::from_secs(30);
 /// A server that answers a write when it is on its disk. Its log is not rewritten in between: that would cost it time.
@@ -41,6 +45,9 @@ pub(crate) enum Kind {
     Lease,
     /// The same with `--reads quorum`.
     Quorum,
+    /// A proxy that the user runs at this address.
+    #[value(skip)]
+    Other(SocketAddr),
 }
 
 impl Kind {
@@ -55,6 +62,7 @@ impl Kind {
             Kind::Shared => "redoubt, shared",
             Kind::Lease => "redoubt, --reads lease",
             Kind::Quorum => "redoubt, --reads quorum",
+            Kind::Other(_) => "another proxy",
         }
     }
 
@@ -69,12 +77,13 @@ enum Runs {
     Servers(Vec<Server>),
     Behind(Server, Twemproxy),
     Cluster(DevCluster),
+    Elsewhere,
 }
 
 /// A system that runs.
 pub(crate) struct System {
     pub(crate) kind: Kind,
-    port: u16,
+    address: SocketAddr,
     /// Its processes, by name.
     processes: Vec<(String, u32)>,
     runs: Runs,
@@ -85,6 +94,11 @@ pub(crate) struct System {
 impl System {
     /// Starts one.
     pub(crate) async fn start(kind: Kind) -> System {
+        System::start_in(kind, Vec::new()).await
+    }
+
+    /// Starts one, with more variables for Redoubt's programs.
+    pub(crate) async fn start_in(kind: Kind, env: Vec<(&'static str, String)>) -> System {
         let named = |servers: &[Server]| {
             let name = |i| match i {
                 0 => "server".to_owned(),
@@ -93,21 +107,22 @@ impl System {
             let all = servers.iter().enumerate();
             all.map(|(i, server)| (name(i), server.pid())).collect()
         };
-        let (port, processes, runs) = match kind {
+        let (address, processes, runs) = match kind {
+            Kind::Other(address) => (address, Vec::new(), Runs::Elsewhere),
             Kind::Stock | Kind::Always => {
                 let args: &[&str] = if kind == Kind::Always { &ALWAYS } else { &[] };
                 let servers = vec![Server::start(args).await];
-                (servers[0].port, named(&servers), Runs::Servers(servers))
+                (local(servers[0].port), named(&servers), Runs::Servers(servers))
             }
             Kind::Wait => {
                 let servers = replicated().await;
-                (servers[0].port, named(&servers), Runs::Servers(servers))
+                (local(servers[0].port), named(&servers), Runs::Servers(servers))
             }
             Kind::Twemproxy => {
                 let server = Server::start(&[]).await;
                 let proxy = Twemproxy::start(server.port).await;
                 let processes = vec![("server".into(), server.pid()), ("proxy".into(), proxy.pid())];
-                (proxy.port, processes, Runs::Behind(server, proxy))
+                (local(proxy.port), processes, Runs::Behind(server, proxy))
             }
             Kind::Dedicated | Kind::Shared | Kind::Lease | Kind::Quorum => {
                 let arg = match kind {
@@ -118,6 +133,7 @@ impl System {
                 };
                 let cluster = DevCluster::start(Options {
                     replicas: 0,
+                    env,
                     args: vec![("proxy", arg.to_owned())],
                     ..Options::default()
                 })
@@ -125,7 +141,7 @@ impl System {
                 let components = cluster.components().expect("the cluster is healthy");
                 let processes = components.into_iter().filter_map(|c| Some((c.name, c.pid?)));
                 (
-                    cluster.port("proxy-1"),
+                    local(cluster.port("proxy-1")),
                     processes.collect(),
                     Runs::Cluster(cluster),
                 )
@@ -133,7 +149,7 @@ impl System {
         };
         System {
             kind,
-            port,
+            address,
             processes,
             runs,
             filled: None,
@@ -143,7 +159,7 @@ impl System {
     /// What a load with values of `bytes` bytes is put on. Every key has such a value.
     pub(crate) async fn target(&mut self, bytes: usize) -> Target {
         let target = Target {
-            port: self.port,
+            address: self.address,
             waits: self.kind == Kind::Wait,
             keys: keys(bytes),
         };
@@ -156,8 +172,16 @@ impl System {
 
     /// Its processes, and this one, which loads it.
     pub(crate) fn processes(&self) -> Vec<(String, u32)> {
-        let own = ("load".to_owned(), std::process::id());
+        let own = (GENERATOR.to_owned(), std::process::id());
         self.processes.iter().cloned().chain([own]).collect()
+    }
+
+    /// A client of its journal, if it has one.
+    pub(crate) fn journal(&self) -> Option<Client> {
+        match &self.runs {
+            Runs::Cluster(cluster) => Some(cluster.journal()),
+            _ => None,
+        }
     }
 
     /// Ends it.
@@ -166,13 +190,15 @@ impl System {
             Runs::Servers(servers) => drop(servers),
             Runs::Behind(server, proxy) => drop((proxy, server)),
             Runs::Cluster(mut cluster) => cluster.down().await,
+            Runs::Elsewhere => {}
         }
     }
 }
 
 /// A server with two replicas that follow it.
 async fn replicated() -> Vec<Server> {
-    let mut servers = vec![Server::start(&ALWAYS).await];
+    let args = [&ALWAYS[..], &["--repl-diskless-sync-delay", "0"]].concat();
+    let mut servers = vec![Server::start(&args).await];
     let port = servers[0].port.to_string();
     for _ in 0..2 {
         let args = [&ALWAYS[..], &["--replicaof", "127.0.0.1", &port]].concat();

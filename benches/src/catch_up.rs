@@ -1,0 +1,146 @@
+//! How fast a replica that was away catches up: from the journal, and from a stock master's backlog.
+
+use crate::bases::{follow, offset, tail};
+use crate::load::{Crowd, Load, Spell, Target, Test, fill, local};
+use crate::open::mib;
+use crate::stock::markdown;
+use crate::targets::median;
+use crate::threads::{ThreadUse, Threads, shown};
+use redoubt_tests::{DevCluster, Options, Server, free_port, info_field};
+use std::num::NonZeroUsize;
+use std::time::{Duration, Instant};
+
+const KEYS: u64 = 10_000;
+const POLL: Duration = Duration::from_millis(5);
+const LONGEST: Duration = Duration::from_secs(300);
+
+#[derive(clap::Args)]
+pub(crate) struct Wanted {
+    /// MiB that the replica misses in each round, at least.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=900))]
+    mib: u64,
+    /// Size of a value.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(12..=8192))]
+    bytes: u16,
+    /// SETs that the writer sends at once. Fewer make smaller entries.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pipeline: u16,
+    /// Rounds. The table shows the median.
+    #[arg(long, default_value = "3")]
+    rounds: NonZeroUsize,
+}
+
+/// Runs it, and prints the table.
+///
+/// # Errors
+/// A wrong reply, or a replica that does not catch up.
+pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
+    let cluster = DevCluster::start(Options {
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    let stock = Server::start(&["--repl-backlog-size", "1gb", "--repl-diskless-sync-delay", "0"]).await;
+    let components = cluster.components().ok_or("the cluster is down")?;
+    let redoubt = Source {
+        write_port: cluster.port("proxy-1"),
+        feed_port: cluster.port("replay-1"),
+        processes: components
+            .into_iter()
+            .filter_map(|c| Some((c.name, c.pid?)))
+            .collect(),
+        replica: Server::start(&[]).await,
+    };
+    let redis = Source {
+        write_port: stock.port,
+        feed_port: stock.port,
+        processes: vec![("master".to_owned(), stock.pid())],
+        replica: Server::start(&[]).await,
+    };
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..wanted.rounds.get() {
+        ours.push(redoubt.round(&wanted, async || tail(&cluster).await).await?);
+        theirs.push(
+            redis
+                .round(&wanted, async || offset(stock.port, "master_repl_offset").await)
+                .await?,
+        );
+    }
+    let mut table = markdown(["source", "MiB/s", "CPU µs per MiB"]);
+    for (name, rounds) in [("Redoubt", ours), ("a stock master", theirs)] {
+        let (rate, threads) = median(rounds, |(rate, _)| *rate);
+        table.add_row([name.to_owned(), format!("{rate:.0}"), shown(&threads)]);
+    }
+    println!("{table}");
+    Ok(())
+}
+
+/// A system that feeds a replica.
+struct Source {
+    write_port: u16,
+    feed_port: u16,
+    processes: Vec<(String, u32)>,
+    replica: Server,
+}
+
+impl Source {
+    /// Returns MiB a second, and what the threads used per MiB. `end` returns the offset of the stream's end.
+    async fn round(
+        &self,
+        wanted: &Wanted,
+        end: impl AsyncFn() -> u64,
+    ) -> Result<(f64, Vec<ThreadUse>), String> {
+        let target = Target {
+            address: local(self.write_port),
+            waits: false,
+            keys: KEYS,
+        };
+        let load = Load {
+            test: Test::Set,
+            clients: 1,
+            pipeline: wanted.pipeline.into(),
+            bytes: wanted.bytes.into(),
+            rate: None,
+        };
+        let spell = Spell {
+            warm_up: Duration::ZERO,
+            measured: Duration::from_millis(10),
+        };
+        fill(target, load.bytes).await;
+        let from = end().await;
+        self.replicate_to(from).await?;
+        // Nobody listens there.
+        follow(&self.replica, free_port()).await;
+        while end().await - from < wanted.mib << 20 {
+            let writer = Crowd::connect(target.address, 1).await;
+            let (run, ()) = writer.work(load, target, spell, &[], || ()).await;
+            run.first_wrong.map_or(Ok(()), Err)?;
+        }
+
+        let to = end().await;
+        let processes = [&self.processes[..], &[("replica".to_owned(), self.replica.pid())]].concat();
+        let (before, began) = (Threads::of(&processes), Instant::now());
+        self.replicate_to(to).await?;
+        let rate = mib(to - from) / began.elapsed().as_secs_f64();
+        Ok((
+            rate,
+            Threads::of(&processes).per_operation(&before, (to - from) >> 20),
+        ))
+    }
+
+    /// Connects the replica, and waits until it has the stream up to `end`.
+    async fn replicate_to(&self, end: u64) -> Result<(), String> {
+        follow(&self.replica, self.feed_port).await;
+        let mut conn = self.replica.connect().await;
+        let mut field = async |name| info_field(&mut conn, "replication", name).await;
+        let arrives = async {
+            while field("slave_repl_offset").await.parse().unwrap_or(0) < end
+                || field("master_link_status").await != "up"
+            {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        let arrived = tokio::time::timeout(LONGEST, arrives).await;
+        arrived.map_err(|_| format!("the replica did not catch up within {LONGEST:?}"))
+    }
+}

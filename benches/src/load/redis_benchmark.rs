@@ -1,0 +1,56 @@
+//! `redis-benchmark` as the load generator.
+
+use super::commands::PREFIX;
+use super::{Load, Target, Test};
+use tokio::process::Command;
+
+/// Sends so many SETs or GETs, and returns their rate. The rate leaves out the time that the clients take to connect.
+pub(crate) async fn per_second(load: Load, target: Target, operations: u64) -> f64 {
+    // It reads the preloaded keys, so that every GET finds a value. It writes keys of its own.
+    let key = format!("{PREFIX}__rand_int__");
+    let command = if load.test == Test::Set {
+        ["-t", "set"]
+    } else {
+        ["GET", &key]
+    };
+    let output = Command::new("redis-benchmark")
+        .args(["-h", &target.address.ip().to_string()])
+        .args(["-p", &target.address.port().to_string()])
+        .args(["-c", &load.clients.to_string(), "-P", &load.pipeline.to_string()])
+        .args(["-d", &load.bytes.to_string(), "-r", &target.keys.to_string()])
+        .args(["-n", &operations.to_string(), "--csv"])
+        .args(command)
+        .kill_on_drop(true)
+        .output()
+        .await
+        .expect("redis-benchmark runs");
+    assert!(output.status.success(), "redis-benchmark: {output:?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    parse(&text).unwrap_or_else(|| panic!("redis-benchmark printed {text:?}"))
+}
+
+/// The second column of the last line.
+fn parse(csv: &str) -> Option<f64> {
+    csv.lines()
+        .last()?
+        .split(',')
+        .nth(1)?
+        .trim_matches('"')
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_what_redis_benchmark_prints() {
+        let header = "\"test\",\"rps\",\"avg_latency_ms\"\n";
+        assert_eq!(
+            parse(&format!("{header}\"SET\",\"83333.33\",\"0.3\"\n")),
+            Some(83333.33)
+        );
+        assert_eq!(parse(header), None);
+    }
+}

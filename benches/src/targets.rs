@@ -1,0 +1,155 @@
+//! The figures that Redoubt has goals for, measured in one run.
+//!
+//! Each part starts its own systems and prints its own tables. The last table compares the figures with their goals. A missed goal
+//! is not an error, but a wrong reply is.
+
+mod goals;
+mod latency;
+mod lineup;
+mod saturation;
+mod throughput;
+
+use crate::load::{Load, Spell, Test};
+use crate::stock::among;
+use clap::ValueEnum;
+use goals::Goals;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+const WARM_UP: Duration = Duration::from_millis(150);
+/// Size of a value, except in the part `large`.
+const SMALL_BYTES: usize = 100;
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// GETs and SETs a second, and what an append costs.
+    Throughput,
+    /// The same loads from redis-benchmark.
+    RedisBenchmark,
+    /// SETs of 4 KB beside twemproxy.
+    Large,
+    /// Each thread's CPU time at 1,000 clients, and which thread is full first.
+    Threads,
+    /// One client's SET beside a bare quorum append and a plain SET.
+    OneClient,
+    /// The latency of clean GETs beside twemproxy, at 10,000 operations a second.
+    Clean,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Wanted {
+    /// Only these parts.
+    #[arg(value_enum, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Rounds of each load on each system. The tables show the median.
+    #[arg(long, default_value = "3")]
+    rounds: NonZeroUsize,
+    /// Length of a round.
+    #[arg(long, default_value = "0.8", value_parser = seconds)]
+    seconds: Duration,
+    /// Only the rows with these operations.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    test: Vec<Test>,
+    /// Only the rows with so many clients: 1, 50 or 1000.
+    #[arg(long, value_delimiter = ',')]
+    clients: Vec<usize>,
+    /// Only the rows with this pipeline: 1 or 16.
+    #[arg(long, value_delimiter = ',')]
+    pipeline: Vec<usize>,
+    /// Leave out the systems that a part's goals do not refer to.
+    #[arg(long)]
+    brief: bool,
+    /// Also measure the throughput of a proxy that already runs. This OVERWRITES its keys `row:*` and `key:*`. Can be repeated.
+    #[arg(long, value_name = "[NAME=]HOST:PORT", value_parser = named_address)]
+    proxy: Vec<(String, SocketAddr)>,
+}
+
+impl Wanted {
+    fn spell(&self) -> Spell {
+        Spell {
+            warm_up: WARM_UP,
+            measured: self.seconds,
+        }
+    }
+
+    /// The selected rows of a part.
+    fn loads(&self, part: Part) -> Vec<Load> {
+        let (tests, clients, pipelines): (&[Test], &[usize], &[usize]) = match part {
+            Part::Throughput | Part::RedisBenchmark => (&[Test::Get, Test::Set], &[50, 1000], &[1, 16]),
+            Part::Large => (&[Test::Set], &[50, 1000], &[1, 16]),
+            Part::Threads => (&[Test::Get, Test::Set], &[1000], &[1]),
+            Part::OneClient => (&[Test::Set], &[1], &[1]),
+            Part::Clean => (&[Test::Clean], &[50, 1000], &[1]),
+        };
+        let bytes = if part == Part::Large { 4096 } else { SMALL_BYTES };
+        let rate = (part == Part::Clean).then_some(10_000);
+        let mut loads = Vec::new();
+        for &test in tests.iter().filter(|test| among(&self.test, test)) {
+            for &clients in clients.iter().filter(|n| among(&self.clients, n)) {
+                for &pipeline in pipelines.iter().filter(|n| among(&self.pipeline, n)) {
+                    loads.push(Load {
+                        test,
+                        clients,
+                        pipeline,
+                        bytes,
+                        rate,
+                    });
+                }
+            }
+        }
+        loads
+    }
+}
+
+/// Runs it, and prints the tables.
+///
+/// # Errors
+/// A wrong reply, a proxy that is not there, or options that select nothing.
+pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
+    crate::connections::open_files();
+    for (name, address) in &wanted.proxy {
+        let reached = tokio::net::TcpStream::connect(address).await;
+        reached.map_err(|e| format!("can't connect to {name}: {e}"))?;
+    }
+    let mut parts = Part::value_variants().to_vec();
+    parts.retain(|part| among(&wanted.parts, part) && !wanted.loads(*part).is_empty());
+    if parts.is_empty() {
+        return Err("no row matches --test, --clients and --pipeline".to_owned());
+    }
+    let mut goals = Goals::new();
+    for part in parts {
+        match part {
+            Part::Throughput => throughput::small(&wanted, &mut goals).await?,
+            Part::RedisBenchmark => throughput::by_redis_benchmark(&wanted, &mut goals).await?,
+            Part::Large => throughput::large(&wanted, &mut goals).await?,
+            Part::Threads => saturation::run(&wanted, &mut goals).await?,
+            Part::OneClient => latency::one_client(&wanted, &mut goals).await?,
+            Part::Clean => latency::clean_reads(&wanted, &mut goals).await?,
+        }
+    }
+    goals.print();
+    Ok(())
+}
+
+/// The round with the median figure. There must be a round.
+pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
+    rounds.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
+    rounds.swap_remove(rounds.len() / 2)
+}
+
+fn seconds(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().filter(|s| (0.1..=3600.0).contains(s));
+    seconds
+        .map(Duration::from_secs_f64)
+        .ok_or("expected a number from 0.1 to 3600")
+}
+
+fn named_address(text: &str) -> Result<(String, SocketAddr), String> {
+    let (name, address) = text.split_once('=').unwrap_or((text, text));
+    let found = address.to_socket_addrs().map_err(|e| e.to_string())?;
+    let address = found
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or("the host has no address")?;
+    Ok((name.to_owned(), address))
+}

@@ -1,0 +1,41 @@
+//! The table that compares figures with their goals.
+
+use crate::stock::markdown;
+use comfy_table::Table;
+
+pub(super) struct Goals(Table);
+
+impl Goals {
+    pub(super) fn new() -> Goals {
+        Goals(markdown(["what", "figure", "goal", "reached"]))
+    }
+
+    pub(super) fn at_least(&mut self, what: &str, figure: f64, goal: f64) {
+        self.add(
+            what,
+            &format!("{figure:.2}"),
+            &format!("≥ {goal}"),
+            figure >= goal,
+        );
+    }
+
+    pub(super) fn at_most(&mut self, what: &str, figure: f64, goal: f64) {
+        self.add(
+            what,
+            &format!("{figure:.2}"),
+            &format!("≤ {goal}"),
+            figure <= goal,
+        );
+    }
+
+    pub(super) fn add(&mut self, what: &str, figure: &str, goal: &str, reached: bool) {
+        self.0
+            .add_row([what, figure, goal, if reached { "yes" } else { "no" }]);
+    }
+
+    pub(super) fn print(&self) {
+        if !self.0.is_empty() {
+            println!("Goals:\n\n{}", self.0);
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The latency of a lone client's SETs, and of reads that need no commit.
+
+use super::goals::Goals;
+use super::lineup::{Lineup, measure};
+use super::throughput::{appends_row, appends_table, costs_row, costs_table};
+use super::{Part, Wanted, median};
+use crate::append::Bare;
+use crate::load::{Run, ms};
+use crate::nodes::{drive, entry};
+use crate::stock::{Kind, System, markdown};
+use redoubt_tests::free_base;
+
+/// The goal for one client's SET, as a multiple of a bare quorum append plus a plain SET.
+const SET_MULTIPLE_MAX: f64 = 1.3;
+/// The goal for the p99 of clean GETs, beyond twemproxy's.
+const CLEAN_LATER_US_MAX: f64 = 100.0;
+/// What the generator's SET adds to its value in the replication stream.
+const SET_OVERHEAD_BYTES: usize = 44;
+
+pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+    let mut bare = Bare::start(free_base()).await;
+    let mut lineup = Lineup::start(wanted, &[Kind::Stock, Kind::Shared], Vec::new()).await;
+    for load in wanted.loads(Part::OneClient) {
+        let (payload, mut appends) = (entry(load.bytes + SET_OVERHEAD_BYTES), Vec::new());
+        let round = async |system: &mut System| {
+            if system.kind == Kind::Stock {
+                appends.push(drive(&mut bare, &payload, 1, |_, passed| passed >= wanted.seconds).await);
+            }
+            measure(system, load, wanted.spell()).await
+        };
+        let runs = lineup.medians(load, round, |run| ms(&run.sets, 0.5)).await?;
+        let append = median(appends, |ran| ran.p50_ms).p50_ms;
+        let [plain, redoubt] = [Kind::Stock, Kind::Shared].map(|kind| ms(&runs[&kind].sets, 0.5));
+        let mut table = markdown(["bare quorum append", "plain SET", "their sum", "Redoubt's SET"]);
+        table.add_row([append, plain, append + plain, redoubt].map(|ms| format!("{ms:.3}")));
+        println!("One client's median latency, in ms:\n\n{table}\n");
+        let run = &runs[&Kind::Shared];
+        println!("{}\n", costs_table().add_row(costs_row(load, run)));
+        println!(
+            "Per append:\n\n{}\n",
+            appends_table().add_row(appends_row(load, run, 1.0))
+        );
+        let what = "one client's median SET: × (bare quorum append + plain SET)";
+        goals.at_most(what, redoubt / (append + plain), SET_MULTIPLE_MAX);
+    }
+    Ok(())
+}
+
+pub(super) async fn clean_reads(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+    let kinds = [Kind::Twemproxy, Kind::Shared];
+    let mut lineup = Lineup::start(wanted, &kinds, Vec::new()).await;
+    let mut table = markdown(["load", "twemproxy", "Redoubt"]);
+    let p99 = |run: &Run| ms(&run.gets, 0.99);
+    for load in wanted.loads(Part::Clean) {
+        let round = async |system: &mut System| measure(system, load, wanted.spell()).await;
+        let runs = lineup.medians(load, round, p99).await?;
+        let [twemproxy, redoubt] = kinds.map(|kind| &runs[&kind]);
+        let cell = |run: &Run| format!("{:.3} / {:.3}", ms(&run.gets, 0.5), p99(run));
+        table.add_row([load.name(), cell(twemproxy), cell(redoubt)]);
+        let later_us = (p99(redoubt) - p99(twemproxy)) * 1e3;
+        goals.add(
+            &format!("clean GETs, {} clients: p99 beyond twemproxy's, µs", load.clients),
+            &format!("{later_us:+.0}"),
+            &format!("≤ {CLEAN_LATER_US_MAX}"),
+            !redoubt.gets.is_empty() && later_us <= CLEAN_LATER_US_MAX,
+        );
+    }
+    println!("Latency of clean GETs (median / p99 in ms):\n\n{table}\n");
+    Ok(())
+}

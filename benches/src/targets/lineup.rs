@@ -1,0 +1,78 @@
+//! The systems of one part. They take turns round by round, so that a slow moment of the machine affects all of them.
+
+use super::{Wanted, median};
+use crate::load::{Crowd, Load, Run, Spell};
+use crate::stock::{Kind, System};
+use futures_util::future::join_all;
+use redoubt_client::Client;
+use redoubt_types::Offset;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A cluster whose journal is longer is replaced before the next round. This bounds the disk space.
+const JOURNAL_BYTES_MAX: u64 = 512 << 20;
+/// Time for the previous system to close its connections.
+const SETTLE: Duration = Duration::from_millis(50);
+const DEADLINE: Duration = Duration::from_secs(60);
+
+pub(super) struct Lineup {
+    systems: Vec<System>,
+    env: Vec<(&'static str, String)>,
+    rounds: usize,
+}
+
+impl Lineup {
+    /// Starts the systems. Redoubt's programs get the variables `env`.
+    pub(super) async fn start(wanted: &Wanted, kinds: &[Kind], env: Vec<(&'static str, String)>) -> Lineup {
+        let systems = join_all(kinds.iter().map(|kind| System::start_in(*kind, env.clone()))).await;
+        Lineup {
+            systems,
+            env,
+            rounds: wanted.rounds.get(),
+        }
+    }
+
+    /// Runs the rounds of one load. Returns each system's round with the median `figure`.
+    pub(super) async fn medians<T>(
+        &mut self,
+        load: Load,
+        mut round: impl AsyncFnMut(&mut System) -> Result<T, String>,
+        figure: impl Fn(&T) -> f64,
+    ) -> Result<BTreeMap<Kind, T>, String> {
+        eprintln!("measuring {}", load.name());
+        let mut all = BTreeMap::<Kind, Vec<T>>::new();
+        for _ in 0..self.rounds {
+            for system in &mut self.systems {
+                if let Some(journal) = system.journal()
+                    && tail(&journal).await?.get() > JOURNAL_BYTES_MAX
+                {
+                    *system = System::start_in(system.kind, self.env.clone()).await;
+                }
+                if crate::stock::is_measured(system.kind, load) {
+                    all.entry(system.kind).or_default().push(round(system).await?);
+                }
+            }
+        }
+        Ok(all
+            .into_iter()
+            .map(|(kind, rounds)| (kind, median(rounds, &figure)))
+            .collect())
+    }
+}
+
+/// One round of the built-in generator.
+pub(super) async fn measure(system: &mut System, load: Load, spell: Spell) -> Result<Run, String> {
+    let target = system.target(load.bytes).await;
+    let crowd = Crowd::connect(target.address, load.clients).await;
+    tokio::time::sleep(SETTLE).await;
+    let (run, ()) = crowd.work(load, target, spell, &system.processes(), || ()).await;
+    match &run.first_wrong {
+        Some(wrong) => Err(format!("{}: {}: {wrong}", system.kind.name(), load.name())),
+        None => Ok(run),
+    }
+}
+
+pub(super) async fn tail(journal: &Client) -> Result<Offset, String> {
+    let described = journal.describe(DEADLINE).await;
+    described.map(|d| d.position.tail).map_err(|e| e.to_string())
+}

@@ -1,0 +1,85 @@
+//! Which thread would limit the throughput if every thread had a core of its own.
+//!
+//! A thread that needs 5 µs per operation is full at 200,000 operations a second. This is an extrapolation: batches have other sizes
+//! on more cores.
+
+use super::goals::Goals;
+use super::lineup::{Lineup, measure};
+use super::{Part, Wanted};
+use crate::load::Run;
+use crate::stock::{GENERATOR, Kind, System, markdown};
+use crate::threads::ThreadUse;
+
+const PROXY_THREADS: usize = 4;
+/// The goal for the proxy's busiest thread, per operation.
+const PROXY_US_MAX: f64 = 6.0;
+/// The goal for the throughput at which the first thread is full, as a multiple of that at which a plain server's is.
+const FULL_AT_MIN: f64 = 2.0;
+/// The table leaves out threads that use less per operation.
+const SHOWN_US_MIN: f64 = 0.05;
+
+pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+    let env = vec![("REDOUBT_PROXY_THREADS", PROXY_THREADS.to_string())];
+    let mut lineup = Lineup::start(wanted, &[Kind::Stock, Kind::Shared], env).await;
+    let mut table = markdown([
+        "load",
+        "system",
+        "thread",
+        "CPU µs per operation",
+        "full at operations/s",
+    ]);
+    for load in wanted.loads(Part::Threads) {
+        let round = async |system: &mut System| measure(system, load, wanted.spell()).await;
+        let runs = lineup.medians(load, round, Run::per_second).await?;
+        let (plain, redoubt, name) = (&runs[&Kind::Stock], &runs[&Kind::Shared], load.name());
+        for (system, run) in [("plain Redis", plain), ("Redoubt", redoubt)] {
+            let mut heading = [name.clone(), format!("{system}, at {:.0}/s", run.per_second())];
+            let mut busy: Vec<_> = run.threads.iter().filter(|t| t.cpu_us >= SHOWN_US_MIN).collect();
+            busy.sort_by_key(|t| t.process == GENERATOR);
+            for t in busy {
+                let figures = [
+                    label(t),
+                    format!("{:.2}", t.cpu_us),
+                    format!("{:.0}", 1e6 / t.cpu_us),
+                ];
+                table.add_row(std::mem::take(&mut heading).into_iter().chain(figures));
+            }
+        }
+        let (proxy, first) = (busiest(redoubt, "proxy")?, busiest(redoubt, "")?);
+        goals.at_most(
+            &format!("{name}: µs of the proxy's busiest thread"),
+            proxy.cpu_us,
+            PROXY_US_MAX,
+        );
+        let is_master = first.process.starts_with("master");
+        goals.add(
+            &format!("{name}: first thread to be full"),
+            &label(first),
+            "the master's",
+            is_master,
+        );
+        let multiple = busiest(plain, "")?.cpu_us / first.cpu_us;
+        goals.at_least(
+            &format!("{name}: it is full at × plain Redis's limit"),
+            multiple,
+            FULL_AT_MIN,
+        );
+    }
+    println!("Threads, with {PROXY_THREADS} in the proxy:\n\n{table}\n");
+    Ok(())
+}
+
+/// The busiest thread of the processes whose name begins with `prefix`, except the generator.
+fn busiest<'a>(run: &'a Run, prefix: &str) -> Result<&'a ThreadUse, &'static str> {
+    let mut threads = run.threads.iter().filter(|t| t.process != GENERATOR);
+    threads
+        .find(|t| t.process.starts_with(prefix))
+        .ok_or("the kernel has no /proc/PID/schedstat")
+}
+
+fn label(used: &ThreadUse) -> String {
+    match used.process.as_str() {
+        GENERATOR => "(the generator)".to_owned(),
+        process => format!("{process} {}", used.thread),
+    }
+}

@@ -1,0 +1,217 @@
+//! Operations a second beside other systems, and what they cost Redoubt.
+
+use super::goals::Goals;
+use super::lineup::{Lineup, measure, tail};
+use super::{Part, Wanted};
+use crate::load::{Load, Run, Spell, Test, ms, redis_benchmark};
+use crate::stock::{GENERATOR, Kind, System, markdown};
+use crate::threads::sum;
+use comfy_table::Table;
+use redoubt_client::TailEvent;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A short round that estimates how many operations `redis-benchmark` needs, since it has no time limit.
+const ESTIMATE: Spell = Spell {
+    warm_up: Duration::ZERO,
+    measured: Duration::from_millis(250),
+};
+/// The goal for large SETs, as a multiple of twemproxy's throughput.
+const LARGE_GOAL: f64 = 0.7;
+
+/// The goal for small values, as a multiple of a plain server's throughput. Those for GETs apply only to `redis-benchmark`.
+fn goal(load: Load) -> f64 {
+    let (set, get) = match (load.clients, load.pipeline) {
+        (50, 1) => (0.6, 1.0),
+        (50, _) => (0.45, 0.65),
+        (_, 1) => (1.0, 1.18),
+        (_, _) => (0.6, 1.07),
+    };
+    if load.test == Test::Set { set } else { get }
+}
+
+pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+    let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy, Kind::Wait]);
+    let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
+    let (mut costs, mut appends) = (costs_table(), appends_table());
+    for load in wanted.loads(Part::Throughput) {
+        let round = async |system: &mut System| count_appends(system, load, wanted.spell()).await;
+        let runs = lineup.medians(load, round, |(run, _)| run.per_second()).await?;
+        let multiple = rates.add(load, &runs, |(run, _)| run.per_second());
+        let (run, sets_per_append) = &runs[&Kind::Shared];
+        costs.add_row(costs_row(load, run));
+        if let Some(sets) = sets_per_append {
+            appends.add_row(appends_row(load, run, *sets));
+            goals.at_least(&format!("{}: × plain Redis", load.name()), multiple, goal(load));
+        }
+    }
+    println!("Operations a second (× plain Redis):\n\n{}\n", rates.table);
+    println!("Redoubt's latency and CPU time:\n\n{costs}\n");
+    if !appends.is_empty() {
+        println!("Per append:\n\n{appends}\n");
+    }
+    Ok(())
+}
+
+pub(super) async fn by_redis_benchmark(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+    // It can't send a WAIT behind each SET.
+    let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy]);
+    let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
+    for load in wanted.loads(Part::RedisBenchmark) {
+        let mut latest = BTreeMap::new();
+        let round = async |system: &mut System| {
+            let expected = match latest.get(&system.kind) {
+                Some(rate) => *rate,
+                None => measure(system, load, ESTIMATE).await?.per_second(),
+            };
+            let operations = (expected * wanted.seconds.as_secs_f64()) as u64;
+            let operations = operations.max(4 * (load.clients * load.pipeline) as u64);
+            let rate = redis_benchmark::per_second(load, system.target(load.bytes).await, operations).await;
+            latest.insert(system.kind, rate);
+            Ok(rate)
+        };
+        let runs = lineup.medians(load, round, |rate| *rate).await?;
+        let what = format!("{}: × plain Redis, by redis-benchmark", load.name());
+        goals.at_least(&what, rates.add(load, &runs, |rate| *rate), goal(load));
+    }
+    println!(
+        "Operations a second by redis-benchmark (× plain Redis):\n\n{}\n",
+        rates.table
+    );
+    Ok(())
+}
+
+pub(super) async fn large(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+    let mut rates = Rates::new(wanted, Kind::Twemproxy, &[]);
+    let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
+    let mut costs = costs_table();
+    for load in wanted.loads(Part::Large) {
+        // A deep pipeline of large values takes a while to return its first replies.
+        let spell = Spell {
+            warm_up: Duration::from_millis(400),
+            ..wanted.spell()
+        };
+        let round = async |system: &mut System| measure(system, load, spell).await;
+        let runs = lineup.medians(load, round, Run::per_second).await?;
+        let multiple = rates.add(load, &runs, Run::per_second);
+        costs.add_row(costs_row(load, &runs[&Kind::Shared]));
+        goals.at_least(&format!("{}: × twemproxy", load.name()), multiple, LARGE_GOAL);
+    }
+    println!("Large SETs a second (× twemproxy):\n\n{}\n", rates.table);
+    println!("Redoubt's latency and CPU time:\n\n{costs}\n");
+    Ok(())
+}
+
+/// A table with a column for each system. All are compared with the first.
+struct Rates {
+    kinds: Vec<Kind>,
+    table: Table,
+}
+
+impl Rates {
+    fn new(wanted: &Wanted, baseline: Kind, further: &[Kind]) -> Rates {
+        let named = |kind: &Kind| match kind {
+            Kind::Stock => (*kind, "plain Redis"),
+            Kind::Wait => (*kind, "Redis, WAIT 1"),
+            _ => (*kind, kind.name()),
+        };
+        let mut columns = vec![named(&baseline)];
+        columns.extend(further.iter().filter(|_| !wanted.brief).map(named));
+        columns.extend(
+            wanted
+                .proxy
+                .iter()
+                .map(|(name, at)| (Kind::Other(*at), name.as_str())),
+        );
+        columns.push((Kind::Shared, "Redoubt"));
+        let (kinds, names): (_, Vec<_>) = columns.into_iter().unzip();
+        Rates {
+            kinds,
+            table: markdown(["load"].into_iter().chain(names)),
+        }
+    }
+
+    /// Adds a row. Returns Redoubt's multiple of the baseline.
+    fn add<T>(&mut self, load: Load, runs: &BTreeMap<Kind, T>, rate: impl Fn(&T) -> f64) -> f64 {
+        let baseline = rate(&runs[&self.kinds[0]]);
+        let cell = |run| format!("{:.0} ({:.2})", rate(run), rate(run) / baseline);
+        let others = self.kinds[1..]
+            .iter()
+            .map(|kind| runs.get(kind).map(cell).unwrap_or_default());
+        self.table
+            .add_row([load.name(), format!("{baseline:.0}")].into_iter().chain(others));
+        rate(&runs[&Kind::Shared]) / baseline
+    }
+}
+
+/// One round. If it writes to a journal, the entries are read back afterwards to count the SETs per append.
+async fn count_appends(system: &mut System, load: Load, spell: Spell) -> Result<(Run, Option<f64>), String> {
+    let Some(journal) = system.journal().filter(|_| load.test == Test::Set) else {
+        return Ok((measure(system, load, spell).await?, None));
+    };
+    // The appends that preload the keys must not count.
+    system.target(load.bytes).await;
+    let from = tail(&journal).await?;
+    let run = measure(system, load, spell).await?;
+    let (mut entries, mut sets, mut appends) = (journal.tail(from, false), 0.0, 0.0);
+    loop {
+        match entries.next().await.map_err(|e| e.to_string())? {
+            TailEvent::Entry(entry) => {
+                sets += f64::from(entry.groups);
+                appends += 1.0;
+            }
+            TailEvent::End => return Ok((run, Some(sets / appends))),
+            TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
+        }
+    }
+}
+
+pub(super) fn costs_table() -> Table {
+    markdown([
+        "load",
+        "median ms",
+        "p99 ms",
+        "CPU µs per operation: nodes",
+        "proxy",
+        "master",
+        "generator",
+        "busy cores",
+    ])
+}
+
+pub(super) fn costs_row(load: Load, run: &Run) -> Vec<String> {
+    let latency = if load.test == Test::Set {
+        &run.sets
+    } else {
+        &run.gets
+    };
+    let cpu_us = |process| sum(&run.threads, process, |t| t.cpu_us);
+    let mut row = vec![load.name()];
+    row.extend([0.5, 0.99].map(|quantile| format!("{:.2}", ms(latency, quantile))));
+    row.extend(["journal", "proxy", "master", GENERATOR].map(|process| format!("{:.1}", cpu_us(process))));
+    row.push(format!("{:.2}", cpu_us("") * run.per_second() / 1e6));
+    row
+}
+
+pub(super) fn appends_table() -> Table {
+    markdown([
+        "load",
+        "SETs",
+        "nodes' CPU µs",
+        "context switches: nodes",
+        "proxy",
+        "master",
+    ])
+}
+
+pub(super) fn appends_row(load: Load, run: &Run, sets_per_append: f64) -> Vec<String> {
+    let cpu_us = sum(&run.threads, "journal", |t| t.cpu_us) * sets_per_append;
+    let switches = |process| sum(&run.threads, process, |t| t.switches) * sets_per_append;
+    let mut row = vec![
+        load.name(),
+        format!("{sets_per_append:.1}"),
+        format!("{cpu_us:.0}"),
+    ];
+    row.extend(["journal", "proxy", "master"].map(|process| format!("{:.1}", switches(process))));
+    row
+}

@@ -97,7 +97,7 @@ impl Site for AgentSite {
         weight: Weight,
         action: &'a Action,
     ) -> BoxFuture<'a, Result<(), Failure>> {
-        let (verb, workload) = crate::record::verb_and_workload(action);
+        let (verb, workload) = action.verb_and_workload();
         let command = Command::new(weight, &self.name, format!("{verb} {workload}"));
         let attempt = move |idle| async move {
             let request = PerformRequest {

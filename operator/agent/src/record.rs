@@ -34,16 +34,6 @@ pub(crate) enum Goal {
     Remove,
 }
 
-pub(crate) fn verb_and_workload(action: &Action) -> (&'static str, &str) {
-    match action {
-        Action::Apply(workload) => ("apply", &workload.name),
-        Action::Revive { workload } => ("revive", workload),
-        Action::Restart { workload, .. } => ("restart", workload),
-        Action::Route { workload, .. } => ("route", workload),
-        Action::Remove { workload } => ("remove", workload),
-    }
-}
-
 impl Record {
     /// The description, unless the workload is removed or being removed.
     pub(crate) fn current(&self) -> Option<&Workload> {
@@ -65,7 +55,7 @@ impl Record {
     /// The record after an action on the host called `host`.
     pub(crate) fn after_action(&self, host: &str, token: Token, action: &Action) -> Result<Record, Failure> {
         self.check_token(token, action).map_err(Failure::Refused)?;
-        let (_, name) = verb_and_workload(action);
+        let (_, name) = action.verb_and_workload();
         let mut next = self.clone();
         next.token = self.token.max(Some(token));
         match action {
@@ -106,7 +96,7 @@ impl Record {
                 Action::Revive { .. } | Action::Restart { .. } => self.current().is_some_and(is_node),
                 Action::Route { .. } | Action::Remove { .. } => false,
             };
-            let (verb, name) = verb_and_workload(action);
+            let (verb, name) = action.verb_and_workload();
             return is_allowed
                 .then_some(())
                 .ok_or_else(|| format!("an operator needs the lease to {verb} {name}"));

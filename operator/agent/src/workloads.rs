@@ -8,7 +8,7 @@ mod supervisor;
 use crate::check::check;
 use crate::directory::Directory;
 use crate::metrics::Counters;
-use crate::record::{Record, verb_and_workload};
+use crate::record::Record;
 use crate::render::Host;
 use crate::runner::Runner;
 use entry::Entry;
@@ -92,7 +92,7 @@ impl Workloads {
 
     /// Returns once the action is durable and visible to `observe`.
     pub(crate) async fn perform(&self, token: Token, action: &Action) -> Result<(), Failure> {
-        let (host, (_, name)) = (&self.shared.host, verb_and_workload(action));
+        let (host, (_, name)) = (&self.shared.host, action.verb_and_workload());
         let checked = match action {
             Action::Apply(workload) => check(host, workload, &self.shared.current.borrow()),
             _ => check_name(name),

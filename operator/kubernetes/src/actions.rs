@@ -22,24 +22,13 @@ const REMOVALS: &str = "redoubt-removals";
 /// Its key, which is the version of the format.
 const REMOVALS_KEY: &str = "v1";
 
-/// An action's verb and workload.
-pub(crate) fn describe(action: &Action) -> (&'static str, &str) {
-    match action {
-        Action::Apply(workload) => ("apply", &workload.name),
-        Action::Revive { workload } => ("revive", workload),
-        Action::Restart { workload, .. } => ("restart", workload),
-        Action::Route { workload, .. } => ("route", workload),
-        Action::Remove { workload } => ("remove", workload),
-    }
-}
-
 pub(crate) async fn perform(
     site: &KubernetesSite,
     api: Api,
     token: Token,
     action: &Action,
 ) -> Result<(), Error> {
-    let (_, name) = describe(action);
+    let (_, name) = action.verb_and_workload();
     check_name(name).map_err(Error::Refused)?;
     if let Action::Remove { .. } = action {
         return remove(site, &api, token, name).await;

@@ -77,7 +77,7 @@ impl Site for KubernetesSite {
         action: &'a Action,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            let (verb, workload) = actions::describe(action);
+            let (verb, workload) = action.verb_and_workload();
             let command = Command::new(weight, &self.name, format!("{verb} {workload}"));
             let outcome = self
                 .run(command, |api| actions::perform(self, api, token, action))

@@ -78,6 +78,19 @@ pub enum Action {
     },
 }
 
+impl Action {
+    /// Its verb for messages, and the name of its workload.
+    pub fn verb_and_workload(&self) -> (&'static str, &str) {
+        match self {
+            Action::Apply(workload) => ("apply", &workload.name),
+            Action::Revive { workload } => ("revive", workload),
+            Action::Restart { workload, .. } => ("restart", workload),
+            Action::Route { workload, .. } => ("route", workload),
+            Action::Remove { workload } => ("remove", workload),
+        }
+    }
+}
+
 /// A workload as a site has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

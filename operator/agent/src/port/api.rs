@@ -4,7 +4,6 @@ use super::Peer;
 use crate::addresses::AddressReporter;
 use crate::proto::agent_server::Agent;
 use crate::proto::{ObserveRequest, ObserveResponse, PerformRequest, PerformResponse};
-use crate::record::verb_and_workload;
 use crate::workloads::Workloads;
 use redoubt_executor::Failure;
 use redoubt_security::{PacedLog, Role};
@@ -60,7 +59,7 @@ impl Api {
             Failure::Refused(why) => Status::failed_precondition(why),
             Failure::Transient(why) => Status::unavailable(why),
         })?;
-        let (verb, workload) = verb_and_workload(&action);
+        let (verb, workload) = action.verb_and_workload();
         tracing::info!(epoch, task, "accepted: {verb} {workload}");
         Ok(())
     }

@@ -7,8 +7,8 @@ use crate::lab::{A1, A2, A3, CLIENT, EAST, Host, Lab, PATIENCE, clusters, output
 use redoubt_agent::Agents;
 use redoubt_env::Env;
 use redoubt_env::planted::patience;
-use redoubt_executor::{Executor, ExecutorFlags};
-use redoubt_members::{Plan, Quorum, Service};
+use redoubt_executor::{Executor, ExecutorFlags, Failure};
+use redoubt_members::{Outcome, Plan, Quorum, Service, Step};
 use redoubt_security::{ClusterTls, Reloads};
 use redoubt_tests::{binary, eventually};
 use redoubt_workload::{Fleet, Token};
@@ -51,12 +51,11 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
         );
         node.thaw();
     }
-    let outcomes = tokio::join!(
-        first.perform(&step, Token::NONE),
-        second.perform(&step, Token::NONE)
+    tokio::join!(
+        take(&mut first, &step, Token::NONE),
+        take(&mut second, &step, Token::NONE)
     );
-    println!("{}; {}", outcomes.0.unwrap(), outcomes.1.unwrap());
-    watch(&mut first, is_settled).await;
+    tokio::join!(settle(&mut first), settle(&mut second));
     let founders = service::voters(Service::Journal, &first.endpoints()).await;
 
     // This is what a bootstrap leaves if it ends after its first node.
@@ -65,13 +64,7 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
     }
     let _nodes = [start(A1, "a1"), start(A2, "a2-empty"), start(A3, "a3-empty")];
     let mut third = fresh();
-    assert!(
-        third
-            .perform(&step, Token::NONE)
-            .await
-            .unwrap()
-            .starts_with("skipped")
-    );
+    assert_eq!(third.perform(&step, Token::NONE).await.unwrap(), Outcome::Skipped);
     assert!(settle(&mut third).await[0].starts_with("finish the bootstrap"));
     assert_eq!(
         service::voters(Service::Journal, &third.endpoints()).await,
@@ -124,6 +117,33 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
     lab.write("members.toml", &text);
     watch(&mut observer, is_settled).await;
     assert_eq!(service::voters(Service::Journal, &endpoints).await, founders);
+
+    // The copy of the operator's own journal fails to open. It stays closed when the cause is gone.
+    let node = lab.process(A1, "j1", "node").unwrap();
+    let journals = fs::read_dir(lab.workload_dir(A1, "j1").join("data/journals")).unwrap();
+    let identity = journals
+        .map(|entry| entry.unwrap().path().join("identity"))
+        .find(|path| path.exists())
+        .unwrap();
+    let intact = fs::read(&identity).unwrap();
+    fs::write(&identity, "damaged").unwrap();
+    node.kill().await;
+    let failure = || async {
+        node.log()
+            .find("closed here until the node restarts")
+            .ok_or("it is not logged")
+    };
+    eventually("the copy's failure", PATIENCE, failure).await;
+    fs::write(&identity, intact).unwrap();
+    let node = lab.process(A1, "j1", "node").unwrap();
+    watch(&mut observer, |plan| {
+        format!("{plan:?}").contains("journal operator is closed on j1")
+    })
+    .await;
+    lab.write("members.toml", &format!("hung-after = '1s'\n{text}"));
+    node.ended().await;
+    lab.write("members.toml", &text);
+    watch(&mut observer, is_settled).await;
 
     lab.write("members.toml", &format!("replace-after = '2s'\n{text}"));
     let damaged = lab.process(A3, "j3", "node").unwrap();
@@ -229,7 +249,6 @@ fn quorum(lab: &Lab, service: Service, hosts: &[Host]) -> Quorum {
         &env,
         &executor,
         &fleet,
-        &tls,
         service,
         &lab.dir().join(file_name(service)),
     )
@@ -252,6 +271,14 @@ async fn watch(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) ->
     }
 }
 
+/// Returns false if the step was skipped. A step has one try, so after a timeout the caller must plan again, as an operator does.
+async fn take(quorum: &mut Quorum, step: &Step, token: Token) -> bool {
+    let result = quorum.perform(step, token).await;
+    println!("{step}: {result:?}");
+    assert!(!matches!(result, Err(Failure::Refused(_))));
+    !matches!(result, Ok(Outcome::Skipped))
+}
+
 /// Takes steps until none is left, and returns them.
 async fn settle(quorum: &mut Quorum) -> Vec<String> {
     let mut steps = Vec::new();
@@ -260,8 +287,9 @@ async fn settle(quorum: &mut Quorum) -> Vec<String> {
         let Plan::Take { step, .. } = plan else {
             return steps;
         };
-        quorum.perform(&step, Token { epoch: 1, task }).await.unwrap();
-        steps.push(step.to_string());
+        if take(quorum, &step, Token { epoch: 1, task }).await {
+            steps.push(step.to_string());
+        }
     }
     panic!("the steps do not end: {steps:?}");
 }

@@ -90,16 +90,7 @@ impl Context {
             (Service::Journal, &self.flags.members),
             (Service::Etcd, &self.flags.etcd_members),
         ];
-        let quorum = |service, file| {
-            Quorum::new(
-                &self.env,
-                &self.executor,
-                &self.fleet,
-                &self.flags.tls,
-                service,
-                file,
-            )
-        };
+        let quorum = |service, file| Quorum::new(&self.env, &self.executor, &self.fleet, service, file);
         files
             .into_iter()
             .filter_map(|(service, file)| Some((service, quorum(service, file.as_deref()?))))

@@ -3,7 +3,8 @@
 use crate::context::Context;
 use crate::ledger::{Ledger, OpenTask, Verdict};
 use crate::service::Acting;
-use redoubt_members::{Plan, Quorum, Service, Step};
+use redoubt_executor::Failure;
+use redoubt_members::{Outcome, Plan, Quorum, Service, Step};
 use redoubt_workload::Token;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,24 +90,29 @@ async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) ->
     let heading = resumed.unwrap_or_else(|| ledger.heading(subject, "members", step.to_string(), why));
     let open = OpenTask { heading, work: None };
     ledger.begin(&open, Vec::new()).await?;
-    let result = quorum
-        .perform(&step, ledger.token(&open.heading))
-        .await
-        .map_err(|failure| failure.to_string());
-    let outcome = result
-        .clone()
-        .map_or_else(|why| (Verdict::Failed, why), |text| (Verdict::Done, text));
-    ledger.finish(open.heading, outcome, Vec::new()).await?;
-    result.map(drop)
+    let result = quorum.perform(&step, ledger.token(&open.heading)).await;
+    ledger.finish(open.heading, verdict(&result), Vec::new()).await?;
+    result.map(drop).map_err(|failure| failure.to_string())
 }
 
 /// There may be no journal to record an event in, so the log has to do.
 async fn act_without_lease(subject: &str, quorum: &mut Quorum, step: &Step, why: &str) -> Result<(), String> {
     tracing::info!("{subject}: {step} ({why})");
     let result = quorum.perform(step, Token::NONE).await;
-    match &result {
-        Ok(outcome) => tracing::info!("{subject}: {step}: done: {outcome}"),
-        Err(failure) => tracing::warn!("{subject}: {step}: failed: {failure}"),
+    match verdict(&result) {
+        (Verdict::Failed, why) => tracing::warn!("{subject}: {step}: failed: {why}"),
+        (verdict, outcome) => tracing::info!("{subject}: {step}: {}: {outcome}", verdict.name()),
     }
     result.map(drop).map_err(|failure| failure.to_string())
+}
+
+fn verdict(result: &Result<Outcome, Failure>) -> (Verdict, String) {
+    match result {
+        Ok(Outcome::Done(text)) => (Verdict::Done, text.clone()),
+        Ok(Outcome::Skipped) => (
+            Verdict::Cancelled,
+            "skipped: it is no longer the next step".to_owned(),
+        ),
+        Err(failure) => (Verdict::Failed, failure.to_string()),
+    }
 }

@@ -10,6 +10,7 @@ use gateway::{Gateway, MemberList, Status};
 use redoubt_env::Env;
 use redoubt_executor::{Executor, Failure};
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// A member that has this many entries left to apply counts as lagging.
 const LAGS_FROM: u64 = 5000;
@@ -153,11 +154,12 @@ fn roster(list: MemberList, health: impl Fn(u64) -> Health) -> Result<Roster, Fa
             client: member.client_urls.into_iter().next(),
             votes: !member.is_learner,
             health: health(member.id),
+            closed: BTreeMap::new(),
         })
     });
     Ok(Roster {
         cluster: format!("{:x}", list.header.cluster_id),
         members: members.collect::<Result<_, _>>()?,
-        unfinished: None,
+        unfinished: BTreeMap::new(),
     })
 }

@@ -5,7 +5,7 @@ mod tests;
 
 use crate::{Service, flags};
 use redoubt_client::parse_address;
-use redoubt_workload::{Settings, check_name};
+use redoubt_workload::{Settings, check_name, from_toml};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -75,13 +75,7 @@ struct RawMember {
 
 impl MembersFile {
     pub(crate) fn parse(service: Service, bytes: &[u8]) -> Result<Self, String> {
-        let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-        let text = text.ok_or("it is not UTF-8 text: save it as UTF-8")?;
-        let raw: RawFile = toml::from_str(text).map_err(|error| {
-            let before = bytes.iter().take(error.span().map_or(0, |span| span.start));
-            let line = 1 + before.filter(|byte| **byte == b'\n').count();
-            format!("line {line}: {}", error.message())
-        })?;
+        let raw: RawFile = from_toml(bytes)?;
         match (raw.members.len(), raw.count) {
             (0, _) => return Err("it lists no members".to_owned()),
             (found, Some(count)) if found != count => {
@@ -154,7 +148,10 @@ pub(crate) fn salvage_addresses(bytes: &[u8]) -> Vec<String> {
         host_and_port(table.get("address")?.as_str()?).ok()
     };
     let text = String::from_utf8_lossy(bytes);
-    text.lines().filter_map(address).take(MEMBERS_MAX).collect()
+    text.split(['\r', '\n'])
+        .filter_map(address)
+        .take(MEMBERS_MAX)
+        .collect()
 }
 
 fn listed(service: Service, name: &str, raw: &RawMember, common: &toml::Table) -> Result<Listed, String> {

@@ -3,19 +3,22 @@
 use crate::step::Change;
 use crate::world::{Answer, Health, Member, Peer, Report, Roster, Targets};
 use redoubt_client::{
-    Client, ClientConfig, ClientError, Follows, MemberChange, MemberStanding, NodeStatus, Reason, Replacing,
-    WriterError,
+    Client, ClientConfig, ClientError, Follows, JournalList, MemberChange, MemberStanding, NodeStatus,
+    Reason, Replacing, WriterError,
 };
 use redoubt_env::Env;
 use redoubt_executor::{Command, Executor, Failure, Weight};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, JournalName, NodeId};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The executor's name for the nodes. The client asks them side by side, and has its own deadline for each.
 const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
+
+type Listing = Result<JournalList, ClientError>;
 
 pub(crate) struct Journal {
     env: Env,
@@ -49,11 +52,16 @@ impl Journal {
         }
     }
 
-    pub(crate) async fn observe(&mut self, targets: &Targets) -> Result<Report, Failure> {
+    /// If several clusters answer, it prefers the roster of `followed`.
+    pub(crate) async fn observe(
+        &mut self,
+        targets: &Targets,
+        followed: Option<&Roster>,
+    ) -> Result<Report, Failure> {
         let addresses = targets.iter().map(|(address, _)| address.clone()).collect();
         let nodes = self.nodes.get(&self.env, addresses, None);
         let ask = || async { Ok(nodes.status().await) };
-        let (mut report, mut leader) = (Report::default(), None);
+        let (mut report, mut leaders) = (Report::default(), Vec::new());
         for (address, status) in self
             .executor
             .run(command(Weight::Low, "ask for the members"), ask)
@@ -62,35 +70,64 @@ impl Journal {
             match status {
                 Ok(status) => {
                     report.answers.insert(address, answer(&status));
-                    let confirmed = status
-                        .description
-                        .as_ref()
-                        .filter(|d| d.confirmed && !status.standings.is_empty());
-                    leader = confirmed
-                        .map(|d| d.cluster)
-                        .map(|cluster| (cluster, status))
-                        .or(leader);
+                    if let Some(description) = status.description.as_ref().filter(|d| d.confirmed) {
+                        report.has_quorum = true;
+                        leaders
+                            .extend((!status.standings.is_empty()).then_some((description.cluster, status)));
+                    }
                 }
                 Err(ClientError::Unavailable(why)) => drop(report.errors.insert(address, why)),
                 Err(error) => drop(report.errors.insert(address, error.to_string())),
             }
         }
-        if let Some((cluster, status)) = leader {
-            let leader = self
-                .leader
-                .get(&self.env, vec![status.identity.address], Some(cluster));
-            // This must follow the status. Asked earlier, it could call the previous change complete beside the members of the next.
-            let ask = || async { Ok(unfinished(&leader).await) };
-            report.roster = Some(Roster {
-                cluster: cluster.to_string(),
-                members: status.standings.into_iter().map(member).collect(),
-                unfinished: self
-                    .executor
-                    .run(command(Weight::Low, "list the journals"), ask)
-                    .await?,
-            });
+        let is_followed =
+            |cluster: &ClusterId| followed.is_some_and(|roster| roster.cluster == cluster.to_string());
+        if let Some((cluster, status)) = leaders
+            .into_iter()
+            .max_by_key(|(cluster, _)| is_followed(cluster))
+        {
+            report.roster = Some(self.roster(cluster, status).await?);
         }
         Ok(report)
+    }
+
+    /// The list must follow the leader's status. An earlier one could call the previous change complete beside the members of the next.
+    async fn roster(&mut self, cluster: ClusterId, status: NodeStatus) -> Result<Roster, Failure> {
+        let leader = self
+            .leader
+            .get(&self.env, vec![status.identity.address], Some(cluster));
+        let list = self.list(&leader).await?;
+        let mut unfinished = unfinished(&list);
+        let mut members: Vec<_> = status.standings.into_iter().map(member).collect();
+        let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
+        for voter in members.iter_mut().filter(|m| m.votes && m.health == Health::Well) {
+            // A member that moves shares its name with its successor, and a list has only one node of each name.
+            let has_namesake = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
+            voter.closed = if has_namesake && !unfinished.is_empty() {
+                let node = connect(&self.env, vec![voter.peer.address.clone()], Some(cluster));
+                closed_copies(&self.list(&node).await?, &voter.peer)
+            } else {
+                closed_copies(&list, &voter.peer)
+            };
+            for (journal, why) in &voter.closed {
+                unfinished.insert(
+                    journal.clone(),
+                    format!("journal {journal} is closed on {}: {why}", voter.peer),
+                );
+            }
+        }
+        Ok(Roster {
+            cluster: cluster.to_string(),
+            members,
+            unfinished,
+        })
+    }
+
+    async fn list(&self, node: &Client) -> Result<Listing, Failure> {
+        let ask = || async { Ok(node.journals(Duration::ZERO).await) };
+        self.executor
+            .run(command(Weight::Low, "list the journals"), ask)
+            .await
     }
 
     /// The client makes this safe to interrupt, and safe for two operators at once.
@@ -194,20 +231,36 @@ impl Journal {
     }
 }
 
-async fn unfinished(leader: &Client) -> Option<String> {
-    let list = match leader.journals(Duration::ZERO).await {
+fn unfinished(list: &Listing) -> BTreeMap<String, String> {
+    let unknown = |why| BTreeMap::from([(JournalName::DEFAULT.to_owned(), why)]);
+    let list = match list {
         Ok(list) if list.confirmed => list,
-        Ok(_) => return Some("no quorum confirms the list of journals".to_owned()),
-        Err(error) => return Some(format!("can't list the journals: {error}")),
+        Ok(_) => return unknown("no quorum confirms the list of journals".to_owned()),
+        Err(error) => return unknown(format!("can't list the journals: {error}")),
     };
-    let mut named = list.journals.iter().filter(|journal| !journal.name.is_default());
-    let behind = named.find(|journal| journal.members_done != Some(true))?;
-    let note = Some(behind.members_note.as_str()).filter(|note| !note.is_empty());
-    Some(format!(
-        "journal {} has yet to follow the members: {}",
-        behind.name,
-        note.unwrap_or("the leader is checking it")
-    ))
+    let named = list.journals.iter().filter(|journal| !journal.name.is_default());
+    let behind = named.filter(|journal| journal.members_done != Some(true));
+    let reasons = behind.map(|journal| {
+        let note = Some(journal.members_note.as_str()).filter(|note| !note.is_empty());
+        let (name, note) = (&journal.name, note.unwrap_or("the leader is checking it"));
+        (
+            name.to_string(),
+            format!("journal {name} has yet to follow the members: {note}"),
+        )
+    });
+    reasons.collect()
+}
+
+fn closed_copies(list: &Listing, node: &Peer) -> BTreeMap<String, String> {
+    let journals = list.iter().flat_map(|list| &list.journals);
+    let closed = journals
+        .filter(|journal| !journal.name.is_default())
+        .filter_map(|journal| {
+            let mut troubles = journal.troubles.iter();
+            let (_, why) = troubles.find(|(name, _)| Some(name) == node.name.as_ref())?;
+            Some((journal.name.to_string(), why.clone()))
+        });
+    closed.collect()
 }
 
 fn answer(status: &NodeStatus) -> Answer {
@@ -226,6 +279,7 @@ fn member(standing: MemberStanding) -> Member {
             Follows::Lags => Health::Doubtful,
             Follows::Missing => Health::Down,
         },
+        closed: BTreeMap::new(),
         votes: standing.votes,
         client: Some(standing.member.address.clone()),
         peer: Peer {

@@ -9,6 +9,7 @@ mod file;
 
 mod etcd;
 mod journal;
+mod memory;
 mod outage;
 mod world;
 
@@ -19,7 +20,7 @@ mod step;
 mod quorum;
 
 pub use quorum::Quorum;
-pub use step::{Plan, Step};
+pub use step::{Outcome, Plan, Step};
 
 /// The service whose members a file lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,81 +1,108 @@
-//! How long each member has been down. Pure.
+//! How long each member has been down, or has kept a named journal closed. Pure.
 //!
-//! This is the planner's only memory. An operator that loses it repairs later, never sooner.
+//! An outage pauses while it can't be observed. It ends only when an observation shows that it is over.
 
 use crate::file::MembersFile;
-use crate::step::{Change, Request, Step, Verb};
+use crate::step::Verb;
 use crate::world::{Health, World};
-use crate::{Service, flags};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The current outages, by peer address.
+/// Outages of one kind, by peer address.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outages(BTreeMap<String, Outage>);
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
-    pub(crate) lasted: Duration,
+    lasted: Duration,
     /// The part of `lasted` in which the others had a quorum. After a long power cut, the last member to start is not replaced.
     pub(crate) with_quorum: Duration,
     /// The value of `lasted` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
+    host: String,
+    is_paused: bool,
 }
 
 impl Outages {
+    /// The outage, if the last observation confirmed it.
     pub(crate) fn get(&self, address: &str) -> Option<&Outage> {
-        self.0.get(address)
+        self.0.get(address).filter(|outage| !outage.is_paused)
     }
 
-    /// Records an observation, made `elapsed` after the previous one. Time counts only while the member's host answers.
-    pub(crate) fn observe(&mut self, file: &MembersFile, world: &World, elapsed: Duration) {
-        let roster = world.report.roster.as_ref();
-        let member_at = |address: &str| roster.and_then(|roster| roster.at(address));
-        let is_down = |address: &&String| match member_at(address) {
+    /// Counts `elapsed` for the members and processes that are down while their host answers.
+    pub(crate) fn count_down(&mut self, file: &MembersFile, world: &World, elapsed: Duration) {
+        let is_down = |address: &str| match world.member_at(address) {
+            // It works for another cluster, and no restart changes that.
+            Some(_) if world.is_foreign(address) => false,
             Some(member) => world.health(member) == Health::Down,
             None => world.answer(address).is_none(),
         };
-        let listed = file
+        let members = file
             .members
             .iter()
-            .filter(|listed| world.reachable_host(listed).is_some());
-        let members = listed
-            .map(|listed| &listed.address)
-            .filter(|address| member_at(address).is_some());
-        let watched = world
-            .processes
-            .iter()
-            .map(|process| &process.address)
-            .chain(members);
-        let continued = watched.filter(is_down).map(|address| {
-            let outage = self.get(address).map(|outage| Outage {
-                lasted: outage.lasted + elapsed,
-                with_quorum: outage.with_quorum + roster.map_or(Duration::ZERO, |_| elapsed),
-                ..*outage
-            });
-            (address.clone(), outage.unwrap_or_default())
+            .filter(|listed| world.member_at(&listed.address).is_some())
+            .filter_map(|listed| Some((&listed.address, world.reachable_host(listed)?)));
+        let processes = world.processes.iter().map(|p| (&p.address, &p.host));
+        let down = processes.chain(members).filter(|(address, _)| is_down(address));
+        self.count(world, elapsed, down.collect(), |address, outage| {
+            (world.hosts.get(&outage.host) == Some(&false) && is_down(address))
+                || (world.report.roster.is_none() && !outage.with_quorum.is_zero())
         });
-        self.0 = continued.collect();
     }
 
-    /// Records that a step is being taken.
-    pub(crate) fn attempt(&mut self, service: Service, step: &Step) {
-        match &*step.request {
-            Request::Host { workload, verb, .. } => {
-                let Some((address, _)) = flags::addresses(service, workload) else {
-                    return;
-                };
-                match (verb, self.0.get_mut(address)) {
-                    (Verb::Revive | Verb::Restart { .. }, Some(outage)) => {
-                        outage.restarted_at = Some(outage.lasted)
-                    }
-                    (Verb::Found | Verb::Start | Verb::Configure, _) => drop(self.0.remove(address)),
-                    _ => {}
-                }
+    /// Counts `elapsed` for the journal nodes that have a closed copy.
+    pub(crate) fn count_closed(&mut self, world: &World, elapsed: Duration) {
+        let roster = world.report.roster.as_ref();
+        let closed = roster
+            .into_iter()
+            .flat_map(|roster| roster.voters())
+            .filter(|voter| !voter.closed.is_empty())
+            .filter_map(|voter| Some((&voter.peer.address, &world.process_of(voter)?.host)));
+        self.count(world, elapsed, closed.collect(), |address, _| {
+            roster.is_none_or(|roster| roster.at(address).is_some() && !roster.unfinished.is_empty())
+        });
+    }
+
+    /// `confirmed` maps addresses to hosts. Any other outage pauses if it `may_last`, and else ends.
+    fn count(
+        &mut self,
+        world: &World,
+        elapsed: Duration,
+        confirmed: BTreeMap<&String, &String>,
+        may_last: impl Fn(&str, &Outage) -> bool,
+    ) {
+        self.0.retain(|address, outage| {
+            outage.is_paused = !confirmed.contains_key(address);
+            if outage.is_paused {
+                return may_last(address, outage);
             }
-            Request::Change(Change::Add { address, .. }) => drop(self.0.remove(address)),
-            _ => {}
+            outage.lasted += elapsed;
+            if world.report.roster.is_some() {
+                outage.with_quorum += elapsed;
+            }
+            true
+        });
+        for (address, host) in confirmed {
+            self.0.entry(address.clone()).or_default().host.clone_from(host);
         }
+    }
+
+    /// Records that a host is asked to act on the process at `address`.
+    pub(crate) fn attempt(&mut self, address: &str, verb: &Verb) {
+        let Some(outage) = self.0.get_mut(address) else {
+            return;
+        };
+        match verb {
+            Verb::Revive | Verb::Restart { .. } => outage.restarted_at = Some(outage.lasted),
+            // New settings put off the replacement, but not the restart that applies them.
+            Verb::Configure if outage.restarted_at.is_some() => outage.with_quorum = Duration::ZERO,
+            Verb::Found | Verb::Start | Verb::Configure => self.end(address),
+            Verb::Seal | Verb::Discard => {}
+        }
+    }
+
+    pub(crate) fn end(&mut self, address: &str) {
+        self.0.remove(address);
     }
 }
 
@@ -83,5 +110,10 @@ impl Outage {
     /// Restarts come after 1, 3, 7, … times `hung_after`, so a member that is only slow to start gets the time that it needs.
     pub(crate) fn is_restart_due(&self, hung_after: Duration) -> bool {
         self.lasted >= hung_after.saturating_add(2 * self.restarted_at.unwrap_or_default())
+    }
+
+    /// Whether it has gone on for `duration` after a restart.
+    pub(crate) fn has_outlasted_restart(&self, duration: Duration) -> bool {
+        self.restarted_at.is_some_and(|at| self.lasted - at >= duration)
     }
 }

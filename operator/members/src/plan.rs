@@ -18,6 +18,7 @@
 //! - Data is discarded only if a quorum confirms that no member owns it.
 
 mod bootstrap;
+mod copies;
 mod membership;
 mod processes;
 
@@ -26,7 +27,7 @@ mod tests;
 
 use crate::Service;
 use crate::file::MembersFile;
-use crate::outage::Outages;
+use crate::memory::Memory;
 use crate::step::{Plan, Request, Step, Verb};
 use crate::world::{Process, World};
 use redoubt_workload::Workload;
@@ -35,13 +36,19 @@ use redoubt_workload::Workload;
 pub(crate) struct Planner<'a> {
     pub(crate) file: &'a MembersFile,
     pub(crate) world: &'a World,
-    pub(crate) outages: &'a Outages,
+    pub(crate) memory: &'a Memory,
     /// A random number for a new etcd.
     pub(crate) nonce: u64,
 }
 
 impl Planner<'_> {
     pub(crate) fn plan(&self) -> Plan {
+        let plan = self.first_rule();
+        self.objection(&plan)
+            .map_or(plan, |why| Plan::Wait(why.to_owned()))
+    }
+
+    fn first_rule(&self) -> Plan {
         // The first two rules take nothing but a duration from the file, so they apply even if it is refused.
         self.seal()
             .or_else(|| self.restart_failed())
@@ -51,6 +58,32 @@ impl Planner<'_> {
                 Some(roster) => self.with_quorum(roster),
                 None => self.without_quorum(),
             })
+    }
+
+    /// Why a step must wait, whichever rule asks for it.
+    fn objection(&self, plan: &Plan) -> Option<&'static str> {
+        let Plan::Take { step, .. } = plan else {
+            return None;
+        };
+        match &*step.request {
+            Request::Bootstrap { cluster: None, .. } if self.world.has_instances => Some(
+                "instances run, so a journal has existed: list its nodes, or run `redoubt bootstrap` to begin an empty one",
+            ),
+            Request::Host {
+                verb: Verb::Restart { .. },
+                ..
+            } if !self.memory.restart_pause.is_zero() => Some("a member has just been restarted"),
+            _ => None,
+        }
+    }
+
+    /// Passes over the steps that have just failed. Only a rule that no later one relies on may use this.
+    fn first_due(&self, mut plans: impl Iterator<Item = Plan>) -> Option<Plan> {
+        plans.find(|plan| !self.is_postponed(plan))
+    }
+
+    fn is_postponed(&self, plan: &Plan) -> bool {
+        matches!(plan, Plan::Take { step, .. } if self.memory.is_postponed(step))
     }
 
     /// Why the file can't describe what is there.
@@ -75,17 +108,25 @@ impl Planner<'_> {
                 ));
             }
         }
-        let answers = self.world.report.answers.iter();
-        let mut clusters = answers.filter_map(|(address, answer)| Some((address, answer.cluster.as_ref()?)));
+        let mut clusters = self.world.report.clusters();
         let (first, cluster) = clusters.next()?;
-        let (second, other) = clusters.find(|(_, other)| *other != cluster)?;
+        if let Some((second, other)) = clusters.find(|(_, other)| *other != cluster) {
+            return Some(format!(
+                "{first} and {second} belong to different clusters, {cluster} and {other}"
+            ));
+        }
+        let (foreign, ours) = (
+            self.world.report.foreign.as_ref()?,
+            &self.memory.roster.as_ref()?.cluster,
+        );
         Some(format!(
-            "{first} and {second} belong to different clusters, {cluster} and {other}"
+            "{first} belongs to the cluster {foreign}, not {ours}: stop it, or restart the operator if {ours} is gone for good"
         ))
     }
 
     fn is_overdue(&self, address: &str) -> bool {
-        self.outages
+        self.memory
+            .down
             .get(address)
             .is_some_and(|outage| outage.with_quorum >= self.file.replace_after)
     }

@@ -4,10 +4,10 @@ use crate::Service;
 use crate::etcd::Etcd;
 use crate::file::{MembersFile, salvage_addresses};
 use crate::journal::Journal;
-use crate::outage::Outages;
+use crate::memory::Memory;
 use crate::plan::Planner;
-use crate::step::{Change, Plan, Request, Step, Verb};
-use crate::world::{Report, Roster, Targets, World};
+use crate::step::{Change, Outcome, Plan, Request, Step, Verb};
+use crate::world::{Targets, World};
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
 use redoubt_executor::{Executor, Failure, Weight};
@@ -22,8 +22,6 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 const REREAD_AFTER: Duration = Duration::from_millis(250);
 /// How long a step may be taken without planning it again.
 const PLAN_LIFE: Duration = Duration::from_millis(500);
-/// For this long after a restart, what the journal's leader knows may describe the earlier process.
-const RESTART_PAUSE: Duration = Duration::from_secs(7);
 /// How long one step keeps asking the service for a change, and how often.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
@@ -41,18 +39,12 @@ pub struct Quorum {
     bytes: Option<Vec<u8>>,
     /// The last file that parsed. While a later one does not, it only says where to ask.
     file: Option<MembersFile>,
-    /// The last roster that a quorum confirmed.
-    roster: Option<Roster>,
     targets: Targets,
-    outages: Outages,
+    memory: Memory,
     nonce: u64,
     /// The step of the last plan, until it is taken.
     planned: Option<Step>,
     planned_at: BootTime,
-    /// When a member was last restarted.
-    restarted_at: Option<BootTime>,
-    /// Whether a site runs an instance, which shows that a journal has existed.
-    sees_instances: bool,
     /// Whether members of different clusters answered last time.
     sees_two_clusters: bool,
     acted_at: BootTime,
@@ -65,14 +57,7 @@ enum Adapter {
 
 impl Quorum {
     /// Does no I/O. `env` must reach journal nodes with TLS already, if they need it. The file names the certificates for etcd.
-    pub fn new(
-        env: &Env,
-        executor: &Executor,
-        fleet: &Fleet,
-        _tls: &redoubt_security::ClusterTls,
-        service: Service,
-        file: &Path,
-    ) -> Self {
+    pub fn new(env: &Env, executor: &Executor, fleet: &Fleet, service: Service, file: &Path) -> Self {
         Quorum {
             env: env.clone(),
             fleet: fleet.clone(),
@@ -84,13 +69,10 @@ impl Quorum {
             path: file.to_owned(),
             bytes: None,
             file: None,
-            roster: None,
             targets: Targets::new(),
-            outages: Outages::default(),
+            memory: Memory::default(),
             nonce: env.random_nonzero(),
             planned: None,
-            restarted_at: None,
-            sees_instances: false,
             sees_two_clusters: false,
             planned_at: env.now(),
             acted_at: env.now(),
@@ -116,33 +98,33 @@ impl Quorum {
     ///
     /// # Errors
     /// The host or the service refused, or did not confirm the step. The next plan continues from whatever happened.
-    pub async fn perform(&mut self, step: &Step, token: Token) -> Result<String, Failure> {
+    pub async fn perform(&mut self, step: &Step, token: Token) -> Result<Outcome, Failure> {
         if self.planned.as_ref() != Some(step) || self.env.now().since(self.planned_at) > PLAN_LIFE {
             self.plan().await;
         }
         if self.planned.take().as_ref() != Some(step) {
-            return Ok("skipped: it is no longer the next step".to_owned());
+            return Ok(Outcome::Skipped);
         }
-        self.outages.attempt(self.service, step);
+        self.memory.attempt(self.service, step);
         self.nonce = self.env.random_nonzero();
-        match (&*step.request, &self.adapter) {
+        let done = match (&*step.request, &self.adapter) {
             (Request::Host { host, workload, verb }, _) => {
-                if matches!(verb, Verb::Restart { .. }) {
-                    self.restarted_at = Some(self.env.now());
-                }
-                self.ask_host(host, token, action(host, workload, verb)).await
+                let done = self.ask_host(host, token, action(host, workload, verb)).await;
+                self.memory.outcome(self.service, step, done.is_ok());
+                done
             }
             (Request::Change(change), _) => self.change(step, change).await,
             (Request::Bootstrap { addresses, cluster }, Adapter::Journal(journal)) => {
                 journal.bootstrap(addresses, cluster.as_deref()).await
             }
             (Request::Bootstrap { .. }, Adapter::Etcd(_)) => unreachable!("planned for etcd: {step}"),
-        }
+        };
+        done.map(Outcome::Done)
     }
 
     /// The sorted client addresses of the voters that `plan` last saw confirmed. Before that, those of the members that run or are listed.
     pub fn endpoints(&self) -> Vec<String> {
-        let clients: BTreeSet<_> = match &self.roster {
+        let clients: BTreeSet<_> = match &self.memory.roster {
             Some(roster) => roster.voters().filter_map(|voter| voter.client.clone()).collect(),
             None if self.sees_two_clusters => BTreeSet::new(),
             None => self.targets.iter().map(|(_, client)| client.clone()).collect(),
@@ -161,39 +143,14 @@ impl Quorum {
             Failure::Transient(why) => Plan::Wait(why),
         })?;
         let elapsed = self.env.now().since(self.planned_at).min(OBSERVATION_GAP_MAX);
-        self.outages.observe(&file, &world, elapsed);
+        self.memory.observe(&file, &world, elapsed);
         let planner = Planner {
             file: &file,
             world: &world,
-            outages: &self.outages,
+            memory: &self.memory,
             nonce: self.nonce,
         };
-        let plan = planner.plan();
-        Ok(self
-            .objection(&plan)
-            .map_or(plan, |why| Plan::Wait(why.to_owned())))
-    }
-
-    /// Why a step must wait, for reasons that the planner can't see.
-    fn objection(&self, plan: &Plan) -> Option<&'static str> {
-        let Plan::Take { step, .. } = plan else {
-            return None;
-        };
-        let has_just_restarted = self
-            .restarted_at
-            .is_some_and(|at| self.env.now().since(at) < RESTART_PAUSE);
-        match &*step.request {
-            Request::Bootstrap { cluster: None, .. } if self.sees_instances => Some(
-                "instances run, so a journal has existed: list its nodes, or run `redoubt bootstrap` to begin an empty one",
-            ),
-            Request::Host {
-                verb: Verb::Restart { .. },
-                ..
-            } if has_just_restarted && self.service == Service::Journal => {
-                Some("a member has just been restarted")
-            }
-            _ => None,
-        }
+        Ok(planner.plan())
     }
 
     async fn read_file(&mut self) -> Result<MembersFile, Plan> {
@@ -214,12 +171,6 @@ impl Quorum {
 
     async fn observe(&mut self) -> Result<World, Failure> {
         let sights = self.fleet.look(self.acted_at).await;
-        self.sees_instances = sights.values().any(|sight| match sight {
-            Sight::Seen(all) => all
-                .iter()
-                .any(|one| matches!(one.workload.kind, Kind::Cell(_) | Kind::Plain(_))),
-            Sight::Silent(_) => false,
-        });
         let mut world = World::new(self.service, &sights);
         let listed = self.file.iter().flat_map(|file| &file.members);
         let listed = listed.map(|listed| (listed.address.clone(), listed.client.clone()));
@@ -232,10 +183,10 @@ impl Quorum {
             self.targets = self.traces_of_nodes(&sights);
         }
         self.target_members();
-        world.report = self.ask_service().await?;
+        self.ask_service(&mut world).await?;
         // A member that was not asked would look dead.
         while self.target_members() {
-            world.report = self.ask_service().await?;
+            self.ask_service(&mut world).await?;
         }
         Ok(world)
     }
@@ -260,32 +211,27 @@ impl Quorum {
     /// Adds the known members to the targets, and returns whether any was new.
     fn target_members(&mut self) -> bool {
         let before = self.targets.len();
-        let members = self.roster.iter().flat_map(|roster| &roster.members);
+        let members = self.memory.roster.iter().flat_map(|roster| &roster.members);
         self.targets
             .extend(members.filter_map(|member| Some((member.peer.address.clone(), member.client.clone()?))));
         self.targets.len() > before
     }
 
-    async fn ask_service(&mut self) -> Result<Report, Failure> {
+    async fn ask_service(&mut self, world: &mut World) -> Result<(), Failure> {
         let tls = self.file.as_ref().and_then(|file| file.tls.as_ref());
-        let report = match &mut self.adapter {
-            Adapter::Journal(journal) => journal.observe(&self.targets).await?,
+        world.report = match &mut self.adapter {
+            Adapter::Journal(journal) => {
+                journal
+                    .observe(&self.targets, self.memory.roster.as_ref())
+                    .await?
+            }
             Adapter::Etcd(etcd) => etcd.observe(&self.targets, tls).await?,
         };
         // A file that names a member of another cluster must not lead the endpoints there.
-        let mut clusters = report
-            .answers
-            .values()
-            .filter_map(|answer| answer.cluster.as_ref());
-        self.sees_two_clusters = clusters.clone().collect::<BTreeSet<_>>().len() > 1;
-        if let Some(roster) = report
-            .roster
-            .as_ref()
-            .filter(|roster| clusters.all(|cluster| *cluster == roster.cluster))
-        {
-            self.roster = Some(roster.clone());
-        }
-        Ok(report)
+        let clusters: BTreeSet<_> = world.report.clusters().map(|(_, cluster)| cluster).collect();
+        self.sees_two_clusters = clusters.len() > 1;
+        self.memory.follow(self.file.as_ref(), world);
+        Ok(())
     }
 
     async fn ask_host(&mut self, host: &str, token: Token, action: Action) -> Result<String, Failure> {
@@ -305,7 +251,7 @@ impl Quorum {
         loop {
             self.env.sleep(CHANGE_PAUSE).await;
             let plan = self.plan().await;
-            if let Some(roster) = self.roster.as_ref().filter(|roster| roster.shows(change)) {
+            if let Some(roster) = self.memory.roster.as_ref().filter(|roster| roster.shows(change)) {
                 let mut voters: Vec<_> = roster.voters().map(|voter| voter.peer.to_string()).collect();
                 voters.sort();
                 return Ok(format!("the voters are {}", voters.join(", ")));
@@ -327,7 +273,7 @@ impl Quorum {
     }
 
     async fn request(&self, change: &Change) -> Result<String, Failure> {
-        match (&self.adapter, &self.roster) {
+        match (&self.adapter, &self.memory.roster) {
             (Adapter::Journal(journal), Some(roster)) => journal.request(roster, change).await,
             (Adapter::Etcd(etcd), Some(roster)) => etcd.request(roster, change).await,
             (_, None) => unreachable!("planned without a roster: {change:?}"),

@@ -23,6 +23,15 @@ pub enum Plan {
     Refuse(String),
 }
 
+/// How a step has ended, unless it failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It was taken, with this result.
+    Done(String),
+    /// A new plan did not agree, so nothing was done.
+    Skipped,
+}
+
 /// One request to a host or to the service. It displays as what is done: "add journal-4 as a learner".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -3,7 +3,7 @@
 use crate::file::{Listed, MembersFile, socket};
 use crate::step::Change;
 use crate::{Service, flags};
-use redoubt_workload::{Container, Sight, Sights, Status, Workload};
+use redoubt_workload::{Container, Kind, Sight, Sights, Status, Workload};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,6 +15,8 @@ pub(crate) struct World {
     /// Every site, and whether it answers.
     pub(crate) hosts: BTreeMap<String, bool>,
     pub(crate) processes: Vec<Process>,
+    /// Whether a site runs an instance, which shows that a journal has existed.
+    pub(crate) has_instances: bool,
     pub(crate) report: Report,
 }
 
@@ -39,7 +41,11 @@ pub(crate) struct Report {
     pub(crate) answers: BTreeMap<String, Answer>,
     /// Why the others did not answer, by peer address.
     pub(crate) errors: BTreeMap<String, String>,
+    /// Whether a journal node has confirmed a quorum. Only its leader gives the roster.
+    pub(crate) has_quorum: bool,
     pub(crate) roster: Option<Roster>,
+    /// A cluster that has given its roster, but that the operator does not follow.
+    pub(crate) foreign: Option<String>,
 }
 
 /// What a process says about itself.
@@ -59,8 +65,8 @@ pub(crate) struct Answer {
 pub(crate) struct Roster {
     pub(crate) cluster: String,
     pub(crate) members: Vec<Member>,
-    /// Why the last change is not complete. Until it is, former members may still be needed.
-    pub(crate) unfinished: Option<String>,
+    /// The journals that have not followed the last change, and why. Until they have, former members may still be needed.
+    pub(crate) unfinished: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]
@@ -71,6 +77,8 @@ pub(crate) struct Member {
     pub(crate) votes: bool,
     /// The service's view. [`World::health`] adds the host's.
     pub(crate) health: Health,
+    /// The named journals of which this voter has no open copy, and why.
+    pub(crate) closed: BTreeMap<String, String>,
 }
 
 /// A member's identity.
@@ -94,9 +102,13 @@ impl World {
     /// The hosts' part, with an empty report.
     pub(crate) fn new(service: Service, sights: &Sights) -> World {
         let (mut hosts, mut processes) = (BTreeMap::new(), Vec::new());
+        let mut has_instances = false;
         for (host, sight) in sights {
             hosts.insert(host.clone(), matches!(sight, Sight::Seen(_)));
             let Sight::Seen(deployed) = sight else { continue };
+            has_instances |= deployed
+                .iter()
+                .any(|one| matches!(one.workload.kind, Kind::Cell(_) | Kind::Plain(_)));
             processes.extend(deployed.iter().filter_map(|deployed| {
                 let (address, client) = flags::addresses(service, &deployed.workload)?;
                 Some(Process {
@@ -113,6 +125,7 @@ impl World {
             service,
             hosts,
             processes,
+            has_instances,
             report: Report::default(),
         }
     }
@@ -127,6 +140,18 @@ impl World {
 
     pub(crate) fn answer(&self, address: &str) -> Option<&Answer> {
         self.report.answers.get(address)
+    }
+
+    pub(crate) fn member_at(&self, address: &str) -> Option<&Member> {
+        self.report.roster.as_ref()?.at(address)
+    }
+
+    /// Whether the address answers for another cluster than the roster's.
+    pub(crate) fn is_foreign(&self, address: &str) -> bool {
+        let cluster = self.answer(address).and_then(|answer| answer.cluster.as_ref());
+        cluster
+            .zip(self.report.roster.as_ref())
+            .is_some_and(|(cluster, roster)| *cluster != roster.cluster)
     }
 
     /// The process that is where the file wants it.
@@ -188,6 +213,14 @@ impl World {
             _ if self.answer(address).is_none() => "it does not answer",
             _ => "it has not caught up with a leader",
         }
+    }
+}
+
+impl Report {
+    /// The address and the cluster of each answer that names one.
+    pub(crate) fn clusters(&self) -> impl Iterator<Item = (&String, &String)> {
+        let answers = self.answers.iter();
+        answers.filter_map(|(address, answer)| Some((address, answer.cluster.as_ref()?)))
     }
 }
 

@@ -78,7 +78,7 @@ async fn edit_under_writes(lab: Lab, service: Service) {
     let mut run = Run::start(lab, service, Dice::new(seed, service as u64)).await;
     run.pass_some_steps().await;
     run.crash_operator().await;
-    run.settle().await;
+    run.settle(false).await;
 
     let endpoint = |host: Host, port| match service {
         Service::Journal => host.at(port),
@@ -186,7 +186,7 @@ impl Run {
             // The members may match the old file while the dead operator's last request is still being committed.
             another_write(acknowledged).await;
         }
-        self.settle().await;
+        self.settle(crash == Crash::Undo).await;
         println!(
             "{:?} {round}: {} members after {:.1?}",
             self.service,
@@ -276,26 +276,34 @@ impl Run {
     }
 
     /// Waits until nothing is left to do, and compares the service's own list of voters with the file.
-    async fn settle(&mut self) {
-        watch(&mut self.observer, is_settled).await;
-        self.voters = service::voters(self.service, &self.observer.endpoints()).await;
-        let found: Vec<_> = self
-            .voters
-            .iter()
-            .map(|voter| (&voter.name, voter.address.clone()))
-            .collect();
+    ///
+    /// After an undone edit, the dead operator's last request can take effect between the two. There is only one such request, so the
+    /// members must match once the new operator has reversed it.
+    async fn settle(&mut self, is_undone: bool) {
         let mut listed: Vec<_> = self
             .entries
             .iter()
-            .map(|entry| (&entry.name, entry.host.at(entry.port)))
+            .map(|entry| (entry.name.clone(), entry.host.at(entry.port)))
             .collect();
         listed.sort();
+        let mut found = self.settled_voters().await;
+        if is_undone && found != listed {
+            println!("a late request has left {found:?}");
+            found = self.settled_voters().await;
+        }
         assert_eq!(found, listed);
         assert_eq!(
             self.voters.iter().find(|voter| self.wiped.contains(&voter.id)),
             None,
             "it votes without its disk"
         );
+    }
+
+    async fn settled_voters(&mut self) -> Vec<(String, String)> {
+        watch(&mut self.observer, is_settled).await;
+        self.voters = service::voters(self.service, &self.observer.endpoints()).await;
+        let voters = self.voters.iter().cloned();
+        voters.map(|voter| (voter.name, voter.address)).collect()
     }
 
     fn process(&self, entry: &Entry) -> Option<Process> {

@@ -39,7 +39,10 @@ async fn journal_voters(endpoints: &[String]) -> Option<Vec<Voter>> {
     let statuses = journal(endpoints, JournalName::DEFAULT).status().await;
     let leader = statuses
         .into_iter()
-        .find_map(|(_, status)| status.ok().filter(|status| !status.standings.is_empty()))?;
+        .filter_map(|(_, status)| status.ok())
+        .find(|status| {
+            !status.standings.is_empty() && status.description.as_ref().is_some_and(|d| d.confirmed)
+        })?;
     let voters = leader.standings.into_iter().map(|standing| {
         let member = standing.member;
         standing.votes.then(|| Voter {
@@ -52,6 +55,8 @@ async fn journal_voters(endpoints: &[String]) -> Option<Vec<Voter>> {
 }
 
 async fn etcd_voters(endpoint: &str) -> Option<Vec<Voter>> {
+    // etcd lists members from local state, which a read brings up to date.
+    etcd(endpoint, "kv/range", json!({"key": "AA=="})).await.ok()?;
     let list = etcd(endpoint, "cluster/member/list", json!({})).await.ok()?;
     let voters = list["members"].as_array()?.iter().map(|member| {
         member["isLearner"].is_null().then_some(Voter {

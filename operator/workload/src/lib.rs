@@ -6,8 +6,10 @@ mod fleet;
 mod poller;
 mod site;
 mod spec;
+mod toml_file;
 
 pub use fleet::{Fleet, Sight, Sights};
 pub use poller::{ANSWER_LIFE, Poller};
 pub use site::{Action, Container, Deployed, Site, Status, Token};
 pub use spec::{Address, Cell, Etcd, Kind, Node, Server, Settings, Workload, check_name, master_key};
+pub use toml_file::from_toml;

@@ -3,7 +3,7 @@
 use super::{Access, Declaration, DeclaredSite, Instance, Patience};
 use redoubt_client::parse_address;
 use redoubt_kubernetes::KubernetesConfig;
-use redoubt_workload::{Address, Cell, Server, Settings, check_name};
+use redoubt_workload::{Address, Cell, Server, Settings, check_name, from_toml};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -71,20 +71,7 @@ struct InstanceTable {
 }
 
 pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
-    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text
-        .ok_or("save the file as UTF-8")?
-        .trim_start_matches('\u{feff}');
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // The parser's own message quotes the line, which may hold a password.
-    let file: File = toml::from_str(&text).map_err(|error| {
-        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-        format!(
-            "line {}: {}",
-            before.filter(|byte| *byte == b'\n').count() + 1,
-            error.message()
-        )
-    })?;
+    let file: File = from_toml(bytes)?;
     let patience = Patience {
         down: duration("down-after", file.down_after.as_deref().unwrap_or("5s"))?,
         hung: duration("hung-after", file.hung_after.as_deref().unwrap_or("30s"))?,

@@ -36,7 +36,10 @@ fn a_file_from_windows_means_the_same() {
         parse(FILE.as_bytes()).unwrap()
     );
     let utf16: Vec<_> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(parse(&utf16).unwrap_err(), "save the file as UTF-8");
+    assert_eq!(
+        parse(&utf16).unwrap_err(),
+        "it is not UTF-8 text: save the file as UTF-8"
+    );
 }
 
 #[test]

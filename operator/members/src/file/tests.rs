@@ -18,7 +18,7 @@ fn parse(text: &str) -> Result<MembersFile, String> {
 }
 
 #[test]
-fn design_3_a_file_reads_the_same_with_a_bom_and_crlf() {
+fn design_3_a_file_reads_the_same_with_a_bom_and_any_line_end() {
     let file = parse(FILE).unwrap();
     assert_eq!(
         (file.hung_after, file.replace_after.as_secs()),
@@ -26,6 +26,7 @@ fn design_3_a_file_reads_the_same_with_a_bom_and_crlf() {
     );
     assert_eq!(Vec::from_iter(file.members[0].settings.values()), ["8MiB", "9"]);
     assert_eq!(file.members[1].address, "[fd77::2]:7100");
+    assert_eq!(parse(&FILE.replace('\n', "\r")).as_ref(), Ok(&file));
     assert_eq!(
         parse(&format!("\u{feff}{}", FILE.replace('\n', "\r\n"))),
         Ok(file)
@@ -52,6 +53,9 @@ fn design_3_a_bad_file_is_refused_with_the_reason() {
     let rows = [
         (Journal, "# nothing", "it lists no members"),
         (Journal, "c\0o\0", "not UTF-8"),
+        (Journal, "```toml\ncount = 1\n```", "remove the Markdown code fence"),
+        (Journal, "\rcount\u{a0}= 1", "no-break"),
+        (Journal, "hung-after = “1s”", "typographic quotes"),
         (Journal, &ten, "the limit is 9"),
         (Journal, "[members.a]\naddress = 'h:1'\n[members.a]", "line 3: duplicate key"),
         (Journal, "members.a.address = 'h:1'\nmembers.b.address = 'h:1'", "a and b have the same address"),

@@ -1,6 +1,6 @@
 //! The rules for a service with a quorum.
 
-use super::processes::configure;
+use super::processes::{configure, seal};
 use super::{Planner, on_host, take};
 use crate::file::{Listed, MEMBERS_MAX};
 use crate::step::{Change, Plan, Request, Verb};
@@ -17,14 +17,16 @@ impl Planner<'_> {
             .or_else(|| {
                 self.refuse_too_few(roster, " alive", |voter| self.world.health(voter) != Health::Down)
             })
-            .or_else(|| roster.unfinished.clone().map(Plan::Wait))
+            .or_else(|| self.repair_copies(roster))
+            .or_else(|| roster.unfinished.values().next().cloned().map(Plan::Wait))
             .or_else(|| self.discard_leftover(roster))
             .or_else(|| self.advance_learner(roster))
             .or_else(|| self.remove_surplus(roster))
             .or_else(|| self.add_missing(roster))
             .or_else(|| self.wait_for_voters(roster, None))
-            .or_else(|| self.wait_for_hosts(roster))
+            .or_else(|| self.wait_for_hosts())
             .or_else(|| self.roll_out_settings())
+            .or_else(|| self.wait_for_strays(roster))
             .unwrap_or(Plan::Settled)
     }
 
@@ -52,7 +54,7 @@ impl Planner<'_> {
     fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
         roster.members.iter().find_map(|member| {
             // A voter that a restart may bring back should serve until its successor votes.
-            let outage = self.outages.get(&member.peer.address);
+            let outage = self.memory.down.get(&member.peer.address);
             let is_down = self.world.health(member) == Health::Down
                 && outage.is_none_or(|outage| outage.with_quorum >= self.file.hung_after);
             let why = match self.file.entry(member) {
@@ -146,7 +148,7 @@ impl Planner<'_> {
         let next = if free.is_empty() { obstructed } else { free };
         next.into_iter()
             .map(|listed| self.add(roster, listed))
-            .min_by_key(|plan| matches!(plan, Plan::Wait(_)))
+            .min_by_key(|plan| (matches!(plan, Plan::Wait(_)), self.is_postponed(plan)))
     }
 
     /// The member that must go before `listed` can come.
@@ -188,7 +190,11 @@ impl Planner<'_> {
         let why = "it is listed, but not a member";
         let (first, id) = match (world.service, &listed.host) {
             // etcd refuses a learner unless all voters are connected.
-            (Service::Etcd, _) => (self.wait_for_voters(roster, None), None),
+            (Service::Etcd, _) => (
+                self.wait_for_voters(roster, None)
+                    .or_else(|| self.seal_founder(roster)),
+                None,
+            ),
             (Service::Journal, Some(host)) if world.process(listed).is_none() => {
                 return on_host(Verb::Start, host, flags::workload(world.service, listed), why);
             }
@@ -201,7 +207,16 @@ impl Planner<'_> {
         first.unwrap_or_else(|| change(Change::Add { name, address, id }, why))
     }
 
-    fn wait_for_voters(&self, roster: &Roster, except: Option<&Member>) -> Option<Plan> {
+    /// etcd grows only once the host of its first member confirms the seal.
+    fn seal_founder(&self, roster: &Roster) -> Option<Plan> {
+        let [founder] = &roster.members[..] else {
+            return None;
+        };
+        self.wait_for_host(self.file.entry(founder)?)
+            .or_else(|| seal(self.world.process_of(founder)?))
+    }
+
+    pub(super) fn wait_for_voters(&self, roster: &Roster, except: Option<&Member>) -> Option<Plan> {
         let mut voters = roster
             .voters()
             .filter(|voter| except.is_none_or(|except| except.peer != voter.peer));
@@ -235,9 +250,9 @@ impl Planner<'_> {
         )))
     }
 
-    /// Waits until the hosts run the members and nothing else.
-    fn wait_for_hosts(&self, roster: &Roster) -> Option<Plan> {
-        let misplaced = self.file.members.iter().find_map(|listed| {
+    /// Waits until the hosts run the members.
+    fn wait_for_hosts(&self) -> Option<Plan> {
+        self.file.members.iter().find_map(|listed| {
             let host = listed
                 .host
                 .as_ref()
@@ -247,20 +262,23 @@ impl Planner<'_> {
                 listed.name
             );
             self.wait_for_host(listed).or(Some(Plan::Wait(why)))
-        });
-        misplaced.or_else(|| {
-            let mut processes = self.world.processes.iter();
-            let stray = processes.find(|process| {
-                !roster
-                    .members
-                    .iter()
-                    .any(|member| self.world.may_run(process, member))
-            })?;
-            Some(Plan::Wait(match stray.removing {
-                true => format!("{stray} is being discarded"),
-                false => format!("{stray} is no member, but may have the data of another cluster"),
-            }))
         })
+    }
+
+    /// Waits until the hosts run nothing but the members.
+    fn wait_for_strays(&self, roster: &Roster) -> Option<Plan> {
+        let is_member = |process| {
+            roster
+                .members
+                .iter()
+                .any(|member| self.world.may_run(process, member))
+        };
+        let stray = self.world.processes.iter().find(|process| !is_member(process))?;
+        Some(Plan::Wait(match self.discard(roster, stray) {
+            _ if stray.removing => format!("{stray} is being discarded"),
+            Some(_) => format!("{stray} is no member, but its host has failed to discard it"),
+            None => format!("{stray} is no member, but may have the data of another cluster"),
+        }))
     }
 }
 

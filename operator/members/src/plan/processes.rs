@@ -9,47 +9,68 @@ use redoubt_workload::Workload;
 
 impl Planner<'_> {
     pub(super) fn seal(&self) -> Option<Plan> {
-        let process = self
-            .staying()
-            .find(|p| p.container.has_data && !flags::is_sealed(&p.workload))?;
-        let why = "it has data now, and must never start without it";
-        Some(on_host(
-            Verb::Seal,
-            &process.host,
-            flags::sealed(&process.workload),
-            why,
-        ))
+        self.first_due(self.staying().filter_map(seal))
     }
 
-    /// Revives a process that has ended, or restarts one that hangs.
+    /// Revives a process that has ended, or restarts one that hangs. Those that have not been restarted yet come first.
     pub(super) fn restart_failed(&self) -> Option<Plan> {
         let roster = self.world.report.roster.as_ref();
-        let mut needed = self.staying().filter(|process| {
-            roster.is_none_or(|roster| roster.unfinished.is_some() || !self.is_leftover(roster, process))
+        let needed = self.staying().filter(|process| {
+            roster.is_none_or(|roster| !roster.unfinished.is_empty() || !self.is_leftover(roster, process))
         });
-        let plan = needed.find_map(|process| {
-            let outage = self.outages.get(&process.address)?;
+        let mut down: Vec<_> = needed
+            .filter_map(|process| Some((process, self.memory.down.get(&process.address)?)))
+            .collect();
+        down.sort_by_key(|(_, outage)| outage.restarted_at);
+        let plan = down.into_iter().find_map(|(process, outage)| {
             let is_due = outage.is_restart_due(self.file.hung_after);
             let symptom = self.world.symptom(&process.address);
             if process.has_ended() && process.container.has_data && (is_due || outage.restarted_at.is_none())
             {
                 return Some(on_process(Verb::Revive, process, symptom));
             }
-            (process.is_running() && is_due)
+            (process.is_running() && is_due && !self.may_be_cut_off())
                 .then(|| restart(process, &format!("it runs, but does not work: {symptom}")))
         })?;
         Some(self.without_lease(plan))
     }
 
-    /// A process that has ended gets new settings out of turn, since the old ones may be the cause.
+    /// Without a roster, a member that hangs looks like one that this operator can't reach. Another node may know of a quorum.
+    /// Otherwise one restart tells the two apart: only a member that hung answers afterwards.
+    fn may_be_cut_off(&self) -> bool {
+        let is_still_silent = |process: &Process| {
+            let outage = self.memory.down.get(&process.address);
+            self.memory.unanswered_restarts.contains(&process.address)
+                && !process.has_ended()
+                && outage.is_some_and(|outage| !outage.has_outlasted_restart(self.file.replace_after))
+        };
+        let report = &self.world.report;
+        report.roster.is_none() && (report.has_quorum || self.staying().any(is_still_silent))
+    }
+
+    /// A process gets new settings out of turn if the old ones may be why it does not work.
     pub(super) fn correct_settings(&self) -> Option<Plan> {
-        self.file.members.iter().find_map(|listed| {
+        self.first_due(self.file.members.iter().filter_map(|listed| {
             let process = self
                 .world
                 .process(listed)
-                .filter(|p| p.has_ended() && flags::is_sealed(&p.workload))?;
-            configure(process, flags::workload(self.world.service, listed))
-        })
+                .filter(|p| flags::is_sealed(&p.workload))?;
+            (process.has_ended() || self.needs_more_than_a_restart(process))
+                .then(|| self.update(listed, process))?
+        }))
+    }
+
+    fn needs_more_than_a_restart(&self, process: &Process) -> bool {
+        let outage = |process: &Process| self.memory.down.get(&process.address);
+        // If another member is down with the new settings, they may be the bad ones.
+        let is_down_with_new_settings = |listed: &Listed| {
+            let other = self.world.process(listed).filter(|_| !process.is(listed));
+            other.is_some_and(|other| outage(other).is_some() && self.update(listed, other).is_none())
+        };
+        let report = &self.world.report;
+        outage(process).is_some_and(|outage| outage.has_outlasted_restart(self.file.hung_after))
+            && (report.roster.is_some()
+                || !(report.has_quorum || self.file.members.iter().any(is_down_with_new_settings)))
     }
 
     /// Updates one member. A member whose update has begun comes first, so bad settings never reach a second one.
@@ -71,16 +92,18 @@ impl Planner<'_> {
     }
 
     pub(super) fn discard_leftover(&self, roster: &Roster) -> Option<Plan> {
+        self.first_due(self.staying().filter_map(|process| self.discard(roster, process)))
+    }
+
+    pub(super) fn discard(&self, roster: &Roster, process: &Process) -> Option<Plan> {
         // If no member runs on our hosts, the file may name a foreign cluster while ours is down.
         let is_ours = roster
             .members
             .iter()
             .any(|member| self.world.process_of(member).is_some());
-        let process = self.staying().find(|process| {
-            self.is_leftover(roster, process)
-                && (is_ours || !process.container.has_data || self.world.answer(&process.address).is_some())
-        })?;
-        Some(on_process(Verb::Discard, process, "it is not a member"))
+        let is_safe = is_ours || !process.container.has_data || self.world.answer(&process.address).is_some();
+        (is_safe && self.is_leftover(roster, process))
+            .then(|| on_process(Verb::Discard, process, "it is not a member"))
     }
 
     /// Whether the process is no member, and can't become one.
@@ -103,6 +126,12 @@ impl Planner<'_> {
     }
 }
 
+pub(super) fn seal(process: &Process) -> Option<Plan> {
+    let why = "it has data now, and must never start without it";
+    (process.container.has_data && !flags::is_sealed(&process.workload))
+        .then(|| on_host(Verb::Seal, &process.host, flags::sealed(&process.workload), why))
+}
+
 pub(super) fn configure(process: &Process, wanted: Workload) -> Option<Plan> {
     (process.workload != wanted && !process.removing).then(|| {
         on_host(
@@ -114,7 +143,7 @@ pub(super) fn configure(process: &Process, wanted: Workload) -> Option<Plan> {
     })
 }
 
-fn restart(process: &Process, why: &str) -> Plan {
+pub(super) fn restart(process: &Process, why: &str) -> Plan {
     let incarnation = process.container.incarnation.clone();
     on_process(Verb::Restart { incarnation }, process, why)
 }

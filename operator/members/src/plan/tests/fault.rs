@@ -10,11 +10,19 @@ pub(super) enum Fault {
     Lag,
     Wipe,
     Corrupt,
+    /// The copy of this named journal closes until the node restarts.
+    FailCopy(char),
+    /// It never opens again.
+    BreakCopy(char),
     /// The host loses its workloads too.
     Reinstall,
     SilenceAgent,
     CutOff,
-    /// Ends `Lag`, `SilenceAgent` and `CutOff`.
+    /// The operator reaches the agent, but not the members.
+    Firewall,
+    /// The agent answers, but fails every step.
+    ReadOnly,
+    /// Ends `Lag`, `SilenceAgent`, `CutOff` and `ReadOnly`.
     Heal,
 }
 
@@ -27,6 +35,11 @@ impl Fault {
                 (Fault::Hang, _) => server.hangs = true,
                 (Fault::Lag, _) => server.lags = true,
                 (Fault::Heal, _) => server.lags = false,
+                (Fault::FailCopy(journal), _) => drop(server.closed.insert(journal)),
+                (Fault::BreakCopy(journal), Some(disk)) => {
+                    server.closed.insert(journal);
+                    disk.broken.insert(journal);
+                }
                 (Fault::Wipe, disk) => (server.running, *disk) = (None, None),
                 (Fault::Corrupt, Some(disk)) if disk.cluster.is_some() => {
                     (server.running, disk.is_corrupt) = (None, true)
@@ -38,7 +51,10 @@ impl Fault {
             Fault::Reinstall => simulation.servers.retain(|server| server.host != host),
             Fault::SilenceAgent => drop(simulation.silent.insert(host)),
             Fault::CutOff => drop(simulation.cut_off.insert(host)),
+            Fault::Firewall => drop(simulation.firewalled.insert(host)),
+            Fault::ReadOnly => drop(simulation.read_only.insert(host)),
             Fault::Heal => {
+                simulation.read_only.remove(&host);
                 simulation.silent.remove(&host);
                 simulation.cut_off.remove(&host);
             }

@@ -2,7 +2,7 @@
 
 use super::fault::Fault;
 use super::simulation::{HOSTS, Simulation, file};
-use crate::outage::Outages;
+use crate::memory::Memory;
 use crate::step::{Plan, Request, Step};
 use crate::{Service, flags};
 use proptest::collection::vec;
@@ -42,6 +42,9 @@ fn event() -> impl Strategy<Value = Event> {
         Reinstall,
         SilenceAgent,
         CutOff,
+        ReadOnly,
+        FailCopy('x'),
+        Heal,
         Heal,
         Heal,
         Heal,
@@ -87,7 +90,7 @@ fn live_through(service: Service, head_start: u32, events: Vec<Event>) -> Simula
                 look = simulation.look();
             }
             Event::Crash => {
-                simulation.outages = Outages::default();
+                simulation.memory = Memory::default();
                 under_way = planned
                     .take()
                     .filter(|step| matches!(*step.request, Request::Change(_)));

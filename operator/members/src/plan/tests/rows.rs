@@ -1,10 +1,11 @@
 //! The table of situations, each with all its steps and the plan that remains.
 
 use super::fault::Fault::{self, *};
-use super::simulation::{BAD, Simulation, file};
+use super::simulation::{BAD, MUTE, Simulation, file};
 use crate::Service::{self, Etcd, Journal};
 use crate::step::Plan;
 use Given::*;
+use std::time::Duration;
 
 const BOTH: &[Service] = &[Journal, Etcd];
 const SETTLED: &str = "Settled";
@@ -26,6 +27,15 @@ enum Given {
     NamedJournalsStall,
     /// The member `c` has the disk of another cluster.
     ForeignDisk,
+    /// `redoubt recover` makes `c` a cluster of its own.
+    Recovered,
+    /// Another operator works for some seconds.
+    OtherOperator(u32),
+    Instances,
+    /// `replace-after` is longer than the row.
+    Patient,
+    /// The steps are recorded for so many seconds, instead of 50.
+    Within(u32),
 }
 
 /// The situation, the services, what is given, the steps, and a part of the last plan. `+d4` stands for the steps that bring in `d4`.
@@ -52,6 +62,9 @@ const ROWS: &[Row] = &[
     ("new, but members without hosts are silent", BOTH, &[Nothing, NoHosts], "", "a has no host and may have data"),
     ("data on unlisted hosts", &[Etcd], &[On(&[1, 2, 3], Corrupt), Run(230), File("d4")], "", "a on h1 may have data"),
     ("data on unlisted hosts", &[Journal], &[On(&[1, 2, 3], Corrupt), Run(230), File("d4")], "start d4", "a on h1 may have data"),
+    ("new, but instances run", &[Journal], &[Nothing, Instances], "start a1, start b2, start c3", "a journal has existed"),
+    ("instances don't hold up a bootstrap that has begun", &[Journal], &[Nothing, Run(3), Interrupted(1), Instances], "finish", SETTLED),
+    ("the founder's agent falls silent", &[Etcd], &[Nothing, Run(1), On(&[1], SilenceAgent)], "", "h1 is silent"),
     ("a majority is wiped", BOTH, &[On(&[1, 2], Wipe)], "", "no quorum"),
 
     ("grow", BOTH, &[File("a1 b2 c3 d4 e5")], "+d4, +e5", SETTLED),
@@ -82,10 +95,39 @@ const ROWS: &[Row] = &[
     ("its member is moved", BOTH, &[On(&[3], CutOff), File("a1 b2 c4")], "remove c, +c4", SETTLED),
     ("it returns with a leftover", BOTH, &[On(&[3], CutOff), File("a1 b2 c4"), Run(99), On(&[3], Heal)], "discard c3", SETTLED),
     ("a member without a host is dead", BOTH, &[NoHosts, On(&[3], Reinstall)], "", "c is not well"),
+    ("a silent look keeps the time to the restart", BOTH, &[On(&[3], Hang), Run(5), On(&[3], SilenceAgent), Run(1), On(&[3], Heal), Within(2)], "restart c3", SETTLED),
+    ("and to the replacement", BOTH, &[On(&[3], Corrupt), Run(19), On(&[3], SilenceAgent), Run(99), On(&[3], Heal), Within(2)], "remove c", "c is not well"),
+    ("so does a look without a quorum", BOTH, &[On(&[3], Reinstall), Run(19), On(&[1], CutOff), Run(1), On(&[1], Heal), Within(2)], "remove c", "c is not well"),
+    ("a paused outage does not hold up a move", BOTH, &[On(&[3], Hang), Run(2), On(&[3], CutOff), File("a1 b2 c4")], "remove c, +c4", SETTLED),
+
+    ("all hang", BOTH, &[On(&[1, 2, 3], Hang), Patient], "restart a1, restart b2, restart c3", SETTLED),
+    ("the operator reaches only a follower", &[Journal], &[On(&[1, 2], Firewall)], "", "its leader does not answer this operator"),
+    ("it reaches only the leader", &[Journal], &[On(&[2, 3], Firewall)], "", "b is not well"),
+    ("it reaches no member", BOTH, &[On(&[1, 2, 3], Firewall), Patient, Within(999)], "restart a1", "it does not answer"),
+    ("the next trial comes after replace-after", BOTH, &[On(&[1, 2, 3], Firewall), Within(40)], "restart a1, restart b2", "it does not answer"),
+
+    ("a discard keeps failing", BOTH, &[On(&[3], Wipe), On(&[3], ReadOnly), File("a1 b2 d4")], "remove c, discard c3, +d4, discard c3", "has failed to discard it"),
+    ("settings pass a failing discard", BOTH, &[File("a1 b2 c3 d4"), Run(99), On(&[4], ReadOnly), Setting("1"), Within(40)], "remove d, discard d4, change a1, restart a1, change b2, restart b2, change c3, restart c3", "has failed to discard it"),
+    ("a seal keeps failing", &[Etcd], &[File("a1 b2 d4"), Run(2), On(&[4], ReadOnly), File("a1 b2 e5"), Within(30)], "seal d4, remove d, discard d4, +e5, remove c, discard c3", "has failed to discard it"),
+    ("no learner votes without its seal", &[Etcd], &[File("a1 b2 d4"), Run(2), On(&[4], ReadOnly), Within(3)], "seal d4, change d4, change d4", ""),
+    ("no founder grows without its seal", &[Etcd], &[Nothing, Run(1), On(&[1], ReadOnly), Within(3)], "seal a1, seal a1, seal a1", ""),
+    ("a start keeps failing", &[Journal], &[On(&[4], ReadOnly), File("a1 b2 c3 d4 e5"), Within(4)], "start d4, +e5", ""),
+
+    ("a copy has failed", &[Journal], &[On(&[3], FailCopy('x')), File("a1 b2 c3 d4")], "restart c3, +d4", SETTLED),
+    ("most copies have failed", &[Journal], &[On(&[2, 3], FailCopy('x'))], "restart b2, restart c3", SETTLED),
+    ("a copy has failed while another node lags", &[Journal], &[On(&[3], FailCopy('x')), On(&[1], Lag)], "", "a copy has failed"),
+    ("another journal needs its node", &[Journal], &[On(&[3], FailCopy('x')), On(&[2], FailCopy('y'))], "", "a copy has failed"),
+    ("a copy never opens", &[Journal], &[On(&[3], BreakCopy('x'))], "restart c3, restart c3, restart c3", "a copy has failed"),
+    ("its node is moved", &[Journal], &[On(&[3], BreakCopy('x')), File("a1 b2 c4")], "remove c, discard c3, +c4", SETTLED),
+    ("it stays while that journal has no quorum", &[Journal], &[On(&[2, 3], BreakCopy('x')), File("a1 b2 c4"), Within(14)], "restart b2, restart c3", "a copy has failed"),
 
     ("new settings", BOTH, &[Setting("1")], "change a1, restart a1, change b2, restart b2, change c3, restart c3", SETTLED),
     ("new settings while one lags", BOTH, &[On(&[3], Lag), Setting("1")], "", "c is not well"),
     ("bad settings reach one member", BOTH, &[Setting(BAD), Run(15), Setting("")], "change a1", SETTLED),
+    ("it runs with them, but does not work", BOTH, &[Setting(MUTE), Run(12), Setting(""), Patient], "change a1, restart a1", SETTLED),
+    ("a hung member does not get them", BOTH, &[Setting(MUTE), Patient, Run(60), On(&[2], Hang), Within(9)], "restart b2", "a is not well"),
+    ("no new node works with them", &[Journal], &[Nothing, Setting(MUTE), Run(9), Setting(""), Patient], "change a1, restart a1, restart b2, change b2, restart b2, restart c3, change c3, restart c3, bootstrap", SETTLED),
+    ("restarts keep their distance", &[Journal], &[Setting("1"), Within(8)], "change a1, restart a1, change b2", "has just been restarted"),
 
     ("the file is cut short", BOTH, &[File("a1")], "", "keeps only 1 of the 3 voters:"),
     ("all are swapped at once", BOTH, &[File("d4 e5 f6")], "", "keeps only 0 of the 3 voters:"),
@@ -93,25 +135,37 @@ const ROWS: &[Row] = &[
     ("hung under a refused file", BOTH, &[File("a1"), On(&[3], Hang)], "restart c3", "Refuse"),
     ("an unknown host", BOTH, &[File("a1 b2 c0")], "", "h0 of c is not in the declaration"),
     ("two clusters", BOTH, &[ForeignDisk], "", "different clusters"),
+
+    ("a recovery", &[Journal], &[On(&[1, 2], CutOff), Recovered, File("c3 d4 e5")], "+d4, +e5", SETTLED),
+    ("the lost nodes return", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal)], "", "different clusters"),
+    ("only they answer", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal), On(&[3], Corrupt)], "revive c3, revive c3, revive c3, revive c3", "the cluster 1, not 2"),
+    ("and the survivor's host is silent", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal), On(&[3], CutOff)], "", "the cluster 1, not 2"),
+    ("another operator has begun anew", BOTH, &[On(&[1, 2, 3], Reinstall), File("a1 d4 e5"), OtherOperator(99)], "", SETTLED),
 ];
 
 #[test]
 fn design_3_each_situation_has_its_steps() {
+    let mut wrong = Vec::new();
     for (situation, services, givens, expected, end) in ROWS {
         for &service in *services {
             let mut simulation = Simulation::new(service, "a1 b2 c3");
             assert_eq!(simulation.run(99).1, Plan::Settled);
             givens.iter().for_each(|given| arrange(&mut simulation, given));
-            let (steps, plan) = simulation.run(50);
+            let (steps, plan) = simulation.run(match givens.last() {
+                Some(Within(seconds)) => *seconds,
+                _ => 50,
+            });
             let steps: Vec<_> = steps.iter().map(|step| abbreviate(&step.to_string())).collect();
             let expected: Vec<_> = expected.split(", ").map(|step| expand(service, step)).collect();
-            assert_eq!(steps.join(", "), expected.join(", "), "{service:?}: {situation}");
-            assert!(
-                format!("{plan:?}").contains(end),
-                "{service:?}: {situation}: {plan:?}"
-            );
+            if steps.join(", ") != expected.join(", ") || !format!("{plan:?}").contains(end) {
+                wrong.push(format!(
+                    "{service:?}: {situation}: {}; then {plan:?}",
+                    steps.join(", ")
+                ));
+            }
         }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 fn arrange(simulation: &mut Simulation, given: &Given) {
@@ -132,6 +186,15 @@ fn arrange(simulation: &mut Simulation, given: &Given) {
             .iter_mut()
             .for_each(|listed| listed.host = None),
         NamedJournalsStall => simulation.unfinished = u32::MAX,
+        Recovered => simulation.recover(),
+        OtherOperator(seconds) => {
+            let memory = std::mem::take(&mut simulation.memory);
+            simulation.run(seconds);
+            simulation.memory = memory;
+        }
+        Instances => simulation.has_instances = true,
+        Patient => simulation.file.replace_after = Duration::MAX,
+        Within(_) => {}
         ForeignDisk => simulation.servers[2].disk.as_mut().unwrap().cluster = Some(7),
     }
 }

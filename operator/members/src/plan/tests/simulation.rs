@@ -2,33 +2,42 @@
 //!
 //! A file is written as words: `a1` is the member `a` on the host `h1`, and `a1'` has another port.
 
+mod observe;
+
 use crate::file::MembersFile;
-use crate::outage::Outages;
-use crate::plan::Planner;
+use crate::memory::Memory;
 use crate::step::{Change, Plan, Request, Step, Verb};
-use crate::world::{Answer, Health, Member, Peer, Process, Report, Roster, World};
+use crate::world::Peer;
 use crate::{Service, flags};
-use redoubt_workload::{Container, Kind, Status, Workload};
+use redoubt_workload::{Kind, Workload};
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 pub(super) const HOSTS: usize = 9;
 /// Members with this value of their one setting do not start.
 pub(super) const BAD: &str = "bad";
+/// Members with this value start, but never answer.
+pub(super) const MUTE: &str = "mute";
 
 pub(super) struct Simulation {
     pub(super) service: Service,
     pub(super) file: MembersFile,
-    pub(super) outages: Outages,
+    pub(super) memory: Memory,
     pub(super) servers: Vec<Server>,
     /// Hosts whose agent does not answer.
     pub(super) silent: BTreeSet<String>,
     /// Hosts where nothing answers.
     pub(super) cut_off: BTreeSet<String>,
+    /// Hosts where the operator reaches only the agent.
+    pub(super) firewalled: BTreeSet<String>,
+    /// Hosts whose agent answers, but fails every step.
+    pub(super) read_only: BTreeSet<String>,
+    pub(super) has_instances: bool,
     /// The true membership, with each member's vote.
     pub(super) members: Vec<(Peer, bool)>,
     /// Seconds until the named journals have followed the last change.
     pub(super) unfinished: u32,
+    /// The membership before a recovery.
+    lost_members: Vec<(Peer, bool)>,
     cluster: u64,
     last_id: u64,
 }
@@ -40,6 +49,8 @@ pub(super) struct Server {
     pub(super) running: Option<Workload>,
     pub(super) hangs: bool,
     pub(super) lags: bool,
+    /// The named journals whose copies are closed until the next start.
+    pub(super) closed: BTreeSet<char>,
     pub(super) disk: Option<Disk>,
     incarnation: u64,
 }
@@ -50,6 +61,8 @@ pub(super) struct Disk {
     pub(super) cluster: Option<u64>,
     pub(super) knows: Vec<u64>,
     pub(super) is_corrupt: bool,
+    /// The named journals whose copies never open.
+    pub(super) broken: BTreeSet<char>,
 }
 
 pub(super) fn file(service: Service, words: &str, setting: &str) -> Result<MembersFile, String> {
@@ -69,11 +82,15 @@ impl Simulation {
         Simulation {
             service,
             file: file(service, words, "").unwrap(),
-            outages: Outages::default(),
+            memory: Memory::default(),
             servers: Vec::new(),
             silent: BTreeSet::new(),
             cut_off: BTreeSet::new(),
+            firewalled: BTreeSet::new(),
+            read_only: BTreeSet::new(),
+            has_instances: false,
             members: Vec::new(),
+            lost_members: Vec::new(),
             unfinished: 0,
             cluster: 0,
             last_id: 0,
@@ -96,89 +113,6 @@ impl Simulation {
             self.tick();
         }
         (steps, last)
-    }
-
-    /// What the hosts say.
-    pub(super) fn look(&self) -> World {
-        let answers = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
-        let process = |server: &Server| {
-            let (address, client) = flags::addresses(self.service, &server.workload).unwrap();
-            Process {
-                host: server.host.clone(),
-                address: address.clone(),
-                client: client.clone(),
-                workload: server.workload.clone(),
-                removing: false,
-                container: Container {
-                    name: server.host.clone(),
-                    incarnation: server.incarnation.to_string(),
-                    address: None,
-                    status: server
-                        .running
-                        .as_ref()
-                        .map_or(Status::Ended("it exited".to_owned()), |_| Status::Running),
-                    outdated: server
-                        .running
-                        .as_ref()
-                        .is_some_and(|running| *running != server.workload),
-                    has_data: server.disk.is_some(),
-                    address_problem: None,
-                    leaves_addresses: false,
-                },
-            }
-        };
-        let hosts = (1..=HOSTS).map(|n| format!("h{n}"));
-        World {
-            service: self.service,
-            hosts: hosts.map(|host| (host.clone(), answers(&host))).collect(),
-            processes: self
-                .servers
-                .iter()
-                .filter(|server| answers(&server.host))
-                .map(process)
-                .collect(),
-            report: Report::default(),
-        }
-    }
-
-    /// Adds what the service says now to a look at the hosts, and plans.
-    pub(super) fn plan(&mut self, mut world: World) -> Plan {
-        for server in self.servers.iter().filter(|server| self.answers(server)) {
-            let (disk, address) = (
-                server.disk.as_ref().unwrap(),
-                self.address(server.running.as_ref().unwrap()),
-            );
-            let answer = Answer {
-                id: disk.id,
-                address: address.clone(),
-                cluster: disk.cluster.map(|id| id.to_string()),
-                knows: disk.knows.clone(),
-            };
-            world.report.answers.insert(address, answer);
-        }
-        let member = |(peer, votes): &(Peer, bool)| Member {
-            peer: peer.clone(),
-            client: None,
-            votes: *votes,
-            health: match self.working(peer.id) {
-                Some(server) if server.lags => Health::Doubtful,
-                Some(_) => Health::Well,
-                None => Health::Down,
-            },
-        };
-        world.report.roster = self.has_quorum(&self.voters()).then(|| Roster {
-            cluster: self.cluster.to_string(),
-            members: self.members.iter().map(member).collect(),
-            unfinished: (self.unfinished > 0).then(|| "a named journal is behind".to_owned()),
-        });
-        self.outages.observe(&self.file, &world, Duration::from_secs(1));
-        let planner = Planner {
-            file: &self.file,
-            world: &world,
-            outages: &self.outages,
-            nonce: self.last_id,
-        };
-        planner.plan()
     }
 
     /// One second passes: agents restart what has ended, and the leader replicates.
@@ -244,12 +178,19 @@ impl Simulation {
 
     /// Carries out a step, which may be stale. It is interrupted after `requests` requests.
     pub(super) fn perform(&mut self, step: &Step, requests: usize) {
-        self.outages.attempt(self.service, step);
+        self.memory.attempt(self.service, step);
         let has_lease = self.service == Service::Etcd || self.has_quorum(&self.voters());
         match &*step.request {
             _ if requests == 0 || (step.needs_lease() && !has_lease) => {}
-            Request::Host { host, .. } if self.silent.contains(host) || self.cut_off.contains(host) => {}
-            Request::Host { host, workload, verb } => self.on_host(host, workload, verb),
+            Request::Host { host, workload, verb } => {
+                let fails = [&self.silent, &self.cut_off, &self.read_only]
+                    .iter()
+                    .any(|hosts| hosts.contains(host));
+                if !fails {
+                    self.on_host(host, workload, verb);
+                }
+                self.memory.outcome(self.service, step, !fails);
+            }
             Request::Bootstrap { addresses, cluster } => {
                 self.bootstrap(addresses, cluster.is_none(), requests)
             }
@@ -280,6 +221,7 @@ impl Simulation {
                     running: None,
                     hangs: false,
                     lags: false,
+                    closed: BTreeSet::new(),
                     disk: None,
                     incarnation: 0,
                 });
@@ -332,7 +274,9 @@ impl Simulation {
             });
         }
         let server = &mut self.servers[index];
-        (server.running, server.hangs, server.incarnation) = (Some(workload), false, id);
+        server.hangs = settings["x"] == MUTE;
+        server.closed = server.disk.as_ref().unwrap().broken.clone();
+        (server.running, server.incarnation) = (Some(workload), id);
     }
 
     fn id_for_empty_etcd(&self, address: &str, initial_cluster: &str) -> Option<u64> {
@@ -355,6 +299,14 @@ impl Simulation {
         assert!(!self.has_data(), "a second cluster is created");
         self.cluster += 1;
         self.members = founders.into_iter().map(|peer| (peer, true)).collect();
+    }
+
+    /// `redoubt recover` makes the last member a cluster of its own.
+    pub(super) fn recover(&mut self) {
+        let survivor = self.members.last().unwrap().clone();
+        self.cluster += 1;
+        self.disk(survivor.0.id).unwrap().cluster = Some(self.cluster);
+        self.lost_members = std::mem::replace(&mut self.members, vec![survivor]);
     }
 
     fn bootstrap(&mut self, addresses: &[String], is_new: bool, requests: usize) {
@@ -431,7 +383,11 @@ impl Simulation {
     }
 
     pub(super) fn working(&self, id: u64) -> Option<&Server> {
-        let is_it = |disk: &Disk| disk.id == id && disk.cluster.is_some();
+        self.working_in(self.cluster, id)
+    }
+
+    fn working_in(&self, cluster: u64, id: u64) -> Option<&Server> {
+        let is_it = |disk: &Disk| disk.id == id && disk.cluster == Some(cluster);
         self.servers
             .iter()
             .find(|server| self.answers(server) && server.disk.as_ref().is_some_and(is_it))

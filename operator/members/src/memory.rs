@@ -22,7 +22,7 @@ pub(crate) struct Memory {
     pub(crate) closed: Outages,
     /// What is left of [`RESTART_PAUSE`].
     pub(crate) restart_pause: Duration,
-    /// The addresses that were restarted, if neither they nor a quorum have answered since.
+    /// The addresses that were restarted while down, if neither they nor a quorum have answered since.
     pub(crate) unanswered_restarts: BTreeSet<String>,
     /// The steps that have failed, each with the number of plans for which it still waits.
     postponed: Vec<(Step, u32)>,
@@ -54,8 +54,14 @@ impl Memory {
         self.down.count_down(file, world, elapsed);
         self.closed.count_closed(world, elapsed);
         self.restart_pause = self.restart_pause.saturating_sub(elapsed);
-        self.unanswered_restarts
-            .retain(|address| world.report.roster.is_none() && world.answer(address).is_none());
+        self.unanswered_restarts.retain(|address| {
+            world.report.roster.is_none()
+                && world.answer(address).is_none()
+                && self
+                    .down
+                    .get(address)
+                    .is_none_or(|outage| outage.restarted_at.is_some())
+        });
         self.postponed.retain_mut(|(_, plans)| {
             *plans -= 1;
             *plans > 0

@@ -101,6 +101,7 @@ const ROWS: &[Row] = &[
     ("a paused outage does not hold up a move", BOTH, &[On(&[3], Hang), Run(2), On(&[3], CutOff), File("a1 b2 c4")], "remove c, +c4", SETTLED),
 
     ("all hang", BOTH, &[On(&[1, 2, 3], Hang), Patient], "restart a1, restart b2, restart c3", SETTLED),
+    ("a restart for new settings is no trial", BOTH, &[Setting("1"), Run(2), On(&[1], Hang), On(&[3], CutOff)], "restart a1", "h3 is silent"),
     ("the operator reaches only a follower", &[Journal], &[On(&[1, 2], Firewall)], "", "its leader does not answer this operator"),
     ("it reaches only the leader", &[Journal], &[On(&[2, 3], Firewall)], "", "b is not well"),
     ("it reaches no member", BOTH, &[On(&[1, 2, 3], Firewall), Patient, Within(999)], "restart a1", "it does not answer"),

@@ -18,7 +18,7 @@ use super::turn::Turn;
 use crate::hold::Cache;
 use crate::pause;
 use crate::session::Session;
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, planted};
 use redoubt_types::BootTime;
@@ -396,6 +396,10 @@ pub(super) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
     let _ = env.timeout(CLIENT_LINGER, drained).await;
 }
 
-fn poll_read(conn: &mut Box<dyn Conn>, to: &mut BytesMut, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+fn poll_read(
+    conn: &mut Box<dyn Conn>,
+    to: &mut impl BufMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
     pin!(conn.read_buf(to)).poll(cx)
 }

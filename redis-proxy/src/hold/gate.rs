@@ -1,31 +1,38 @@
-//! The hold gate: which replies may leave.
+//! The gate seals batches of replies, learns their offsets and releases them.
 //!
-//! Decides, for each *batch* of replies, whether the position it depends on is committed and whether it is
-//! still of the present (H14). Promises: batches are released in order; none before the journal has committed
-//! up to its fence point; none unless this writer was the only one at some moment after its fence was
-//! received. Must not know a socket, a task or a clock: times come in as readings.
-//!
-//! A batch goes open → sealed → fenced → released:
+//! Every reply passes a gate. All dedicated connections use the session's gate, and each shared connection has its own. The
+//! gate decides for batches, and a client's [`Outbox`](super::Outbox) applies that to its replies. Neither knows a socket, a
+//! task or a clock.
 //!
 //! ```text
-//!  replies ─join─▶ [open] ─seal─▶ [sealed] ─fenced(point, at)─▶ [fenced…] ─▶ released
-//!                                 one at most                   committed ≥ point, and sole writer after `at`
+//!  join ─▶ open ─seal─▶ sealed ─fenced(point, at, round)─▶ fenced ─▶ released
 //! ```
 //!
-//! **Sealing comes before the fence is sent, never after.** A fence answers for what was *received* before it
-//! was *sent*. Were the batch sealed when the answer arrives, this could happen: the fence is answered at
-//! offset 100; another client's INCR runs, its effects end at 130; its reply is read and joins the batch that
-//! is still open; the batch is sealed with fence point 100; committed reaches 100; the INCR's reply leaves
-//! while its effects are in no journal.
+//! A fenced batch has four conditions. Batches meet each of them in order, and a condition that was met stays met.
+//!
+//! | condition | meaning |
+//! |---|---|
+//! | committed | The journal has committed the stream up to `point`. |
+//! | present | This writer was the only one at some moment after `at`, by its lease or by a quorum round (H14). |
+//! | indexed | The keys of all uncommitted effects up to `point` are known (H21). |
+//! | told | Caching clients have heard `round`, so they have the batch's invalidations. |
+//!
+//! **The server MUST execute the fence after every command of the batch.** Then `point` lies at or past all effects that the
+//! replies can show. On a dedicated connection a reply joins when it is received, so its command has run. On a shared one it
+//! joins when its command is sent, and the fence follows on the same connection. A fence also covers all earlier batches, so
+//! one that the server refuses only delays its batch (H25).
+//!
+//! **So a batch is sealed before its fence is sent.** Suppose that it stayed open until the answer came. The server answers 100,
+//! another client's `INCR` runs up to 130, and its reply joins. It would leave at 100, while its effects are in no journal.
 
-use super::Horizon;
+use super::{Horizon, Round};
 use redoubt_env::planted;
 use redoubt_types::limits::HOLD_BATCHES_MAX;
 use redoubt_types::{BootTime, Offset};
 use std::collections::VecDeque;
-use std::fmt;
+use std::time::Duration;
 
-/// A batch of replies that share one fence. Dense, in the order in which batches were opened.
+/// A batch of replies that share one fence. A gate numbers its batches from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BatchId(u64);
 
@@ -34,73 +41,97 @@ impl BatchId {
     pub const fn get(self) -> u64 {
         self.0
     }
+}
 
-    const fn next(self) -> Self {
-        BatchId(self.0 + 1)
+/// Proof that a reply has joined a batch while it was open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(BatchId);
+
+impl Ticket {
+    /// That batch.
+    pub fn batch(self) -> BatchId {
+        self.0
     }
 }
 
-impl fmt::Display for BatchId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// A fence that can't be of the session: within one, fence points never go down.
+/// A fence that can't belong to the session, since the offsets of a session never go down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the server's offset went back from {last} to {now}")]
 pub struct FenceWentBack {
-    /// The fence point before.
+    /// The previous fence point.
     pub last: Offset,
     /// This one.
     pub now: Offset,
 }
 
-/// A batch that has its fence point and is not released.
-#[derive(Clone, Copy, Debug)]
-struct Fenced {
-    batch: BatchId,
-    point: Offset,
-    /// When the fence's answer had been received.
-    at: BootTime,
+/// What a gate has released, as numbers of batches. It applies only to that gate's tickets. An old copy is safe: it releases less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Released {
+    /// Committed and present.
+    pub(super) end: u64,
+    /// Told.
+    pub(super) told_end: u64,
+    /// Indexed and present.
+    pub(super) reads_end: u64,
+    /// A read is clean if no effect past this offset has touched its keys.
+    pub(super) committed: Offset,
 }
 
-/// The state of one session's held replies. See the module.
+impl Released {
+    /// Whether all replies with this ticket may leave.
+    pub fn all(&self, ticket: Ticket) -> bool {
+        ticket.0.0 < self.end.min(self.told_end) || planted::on("hold_no_hold")
+    }
+
+    /// Whether those may leave whose commands changed nothing.
+    pub(super) fn unchanging(&self, ticket: Ticket) -> bool {
+        ticket.0.0 < self.end
+    }
+
+    /// Whether the clean reads among them may leave.
+    pub fn clean_reads(&self, ticket: Ticket) -> bool {
+        ticket.0.0 < self.reads_end
+    }
+}
+
+/// The batches of one sequence of fences. See the module.
 #[derive(Debug)]
 pub struct Gate {
     open: BatchId,
     open_joined: bool,
-    sealed: Option<BatchId>,
-    fenced: VecDeque<Fenced>,
+    fenced_end: BatchId,
     last_point: Offset,
     horizon: Horizon,
-    released_end: BatchId,
+    indexed_end: Offset,
+    heard: Round,
+    committed: Condition<Offset>,
+    present: Condition<BootTime>,
+    indexed: Condition<Offset>,
+    told: Condition<Round>,
 }
 
 impl Gate {
-    /// The gate of a session that begins when `committed` is committed and the lease lasts until
-    /// `lease_until`.
-    pub fn new(committed: Offset, lease_until: BootTime) -> Self {
-        Gate::before(Horizon::new(committed, lease_until))
-    }
-
-    /// The gate of a session that begins with this horizon.
+    /// A gate that begins with this horizon.
     pub fn before(horizon: Horizon) -> Self {
         Gate {
             open: BatchId(0),
             open_joined: false,
-            sealed: None,
-            fenced: VecDeque::new(),
+            fenced_end: BatchId(0),
             last_point: Offset::ZERO,
             horizon,
-            released_end: BatchId(0),
+            indexed_end: Offset::ZERO,
+            heard: Round::default(),
+            committed: Condition::default(),
+            present: Condition::default(),
+            indexed: Condition::default(),
+            told: Condition::default(),
         }
     }
 
-    /// Puts replies that were just received into the open batch.
-    pub fn join(&mut self) -> BatchId {
+    /// Adds a reply to the open batch.
+    pub fn join(&mut self) -> Ticket {
         self.open_joined = true;
-        self.open
+        Ticket(self.open)
     }
 
     /// Whether the open batch is empty.
@@ -108,51 +139,49 @@ impl Gate {
         !self.open_joined
     }
 
-    /// Closes the open batch because its fence is about to be sent. `None` when nothing joined it, or while
-    /// another batch waits for its fence. The caller MUST send the fence after this returns (see the module).
+    /// Seals the open batch, unless it is empty or another batch waits for its fence.
     pub fn seal(&mut self) -> Option<BatchId> {
-        if self.sealed.is_some() || !self.open_joined {
-            return None;
-        }
-        let batch = self.open;
-        self.sealed = Some(batch);
-        self.open = batch.next();
-        self.open_joined = false;
-        Some(batch)
+        (self.open_joined && self.fenced_end == self.open).then(|| self.seal_now())
     }
 
-    /// Gives the sealed batch its fence point. `at` is a reading of the clock taken *after* the fence's answer
-    /// was received: the rule of H14 counts from there.
+    /// Seals the open batch. The caller MUST send the fence only after this.
+    pub fn seal_now(&mut self) -> BatchId {
+        let batch = self.open;
+        (self.open, self.open_joined) = (BatchId(batch.0 + 1), false);
+        batch
+    }
+
+    /// Gives `batch` its fence point, and also all earlier batches that have none. The caller MUST read the clock for `at`, and
+    /// begin `round`, after it has received the fence's answer.
     ///
     /// # Errors
     /// When the point is below an earlier one: the session must end.
     ///
     /// # Panics
-    /// When `batch` is not the sealed one, which only a bug can cause.
-    pub fn fenced(&mut self, batch: BatchId, point: Offset, at: BootTime) -> Result<(), FenceWentBack> {
-        assert_eq!(self.sealed, Some(batch), "only the sealed batch may be fenced");
+    /// When `batch` is open or fenced already, which only a bug can cause.
+    pub fn fenced(
+        &mut self,
+        mut batch: BatchId,
+        point: Offset,
+        at: BootTime,
+        round: Round,
+    ) -> Result<(), FenceWentBack> {
+        let sealed = self.fenced_end..self.open;
+        assert!(sealed.contains(&batch), "{batch:?} is not in {sealed:?}");
         if point < self.last_point {
             return Err(FenceWentBack {
                 last: self.last_point,
                 now: point,
             });
         }
-        self.sealed = None;
-        self.last_point = point;
-        let batch = if planted::on("hold_seal_at_answer") {
-            // As if sealed only now: what joined since the fence was sent is taken as covered by it.
-            let open = self.open;
-            (self.open, self.open_joined) = (open.next(), false);
-            open
-        } else {
-            batch
-        };
-        let newest = Fenced { batch, point, at };
-        // The later fence covers the earlier batch too, so taking the two together only delays it.
-        if self.fenced.len() >= HOLD_BATCHES_MAX {
-            self.fenced.pop_back();
+        (self.fenced_end, self.last_point) = (BatchId(batch.0 + 1), point);
+        if planted::on("hold_seal_at_answer") {
+            batch = self.open;
         }
-        self.fenced.push_back(newest);
+        self.committed.require(batch, point);
+        self.present.require(batch, at);
+        self.indexed.require(batch, point);
+        self.told.require(batch, round);
         self.advance();
         Ok(())
     }
@@ -163,58 +192,113 @@ impl Gate {
         self.advance();
     }
 
-    /// This writer's lease is known to last until `until` (exclusive, its margin taken off).
+    /// This writer's lease lasts until `until` (exclusive, less its margin).
     ///
-    /// A lease is held without a gap from its grant on as far as any renewal of the same epoch reaches: the
-    /// renewal would have failed had another writer come between. So a batch whose fence was received before
-    /// `until` has such a moment, whether this is learnt before the fence or after it.
+    /// A renewal fails if another writer came in between. So it also counts for fences that were received before it.
     pub fn lease(&mut self, until: BootTime) {
         self.horizon.lease(until);
         self.advance();
     }
 
-    /// A quorum-confirmed round of this epoch that was sent at `sent_at` succeeded. What was fenced before
-    /// that is of the present, lease or not: nobody else was writer when the round was decided.
-    ///
-    /// *Before* is strict: with a coarse clock, an equal reading may be that of a round that was sent first.
+    /// A quorum has confirmed a round of this epoch that was sent at `sent_at`. It counts for fences that were received strictly
+    /// earlier: with a coarse clock, an equal reading may belong to a round that was sent first.
     pub fn round(&mut self, sent_at: BootTime) {
-        let mut began = sent_at;
-        if planted::on("h14_round_any_time") {
-            // A round that was under way when the fence came counts too.
-            let last = self
-                .fenced
-                .back()
-                .map_or(began, |f| f.at.plus(std::time::Duration::from_nanos(1)));
-            began = began.max(last);
+        if planted::on("h14_round_any_time")
+            && let Some((_, at)) = self.present.waiting.back()
+        {
+            self.horizon.extend(at.plus(Duration::from_nanos(1)));
         }
-        self.horizon.extend(began);
+        self.horizon.extend(sent_at);
         self.advance();
     }
 
-    /// The end of what is released (exclusive): every batch before it may leave.
-    pub fn released_end(&self) -> BatchId {
-        self.released_end
+    /// All caching clients have heard `round`.
+    pub fn heard(&mut self, round: Round) {
+        self.heard = round;
+        self.advance();
     }
 
-    /// What the journal has committed, as far as the gate was told.
+    /// Takes the session's progress: its horizon, the end of the indexed stream, and the last round that caching clients have heard.
+    pub fn follow(&mut self, horizon: Horizon, indexed_end: Offset, heard: Round) {
+        (self.horizon, self.indexed_end, self.heard) = (horizon, indexed_end, heard);
+        self.advance();
+    }
+
+    /// What is released.
+    pub fn released(&self) -> Released {
+        Released {
+            end: self.committed.end.min(self.present.end),
+            told_end: self.told.end,
+            reads_end: self.indexed.end.min(self.present.end),
+            committed: self.committed_end(),
+        }
+    }
+
+    /// What would be released if `round` were heard.
+    pub(super) fn released_after(&self, round: Round) -> Released {
+        let told = self.told.waiting.iter().take_while(|(_, needs)| *needs <= round);
+        Released {
+            told_end: told.last().map_or(self.told.end, |(batch, _)| batch.0 + 1),
+            ..self.released()
+        }
+    }
+
+    /// The end of the batches that are committed and present.
+    pub fn released_end(&self) -> BatchId {
+        BatchId(self.released().end)
+    }
+
+    /// The end of the batches that have a fence point.
+    pub fn fenced_end(&self) -> BatchId {
+        self.fenced_end
+    }
+
+    /// What the journal has committed, as far as the gate knows.
     pub fn committed_end(&self) -> Offset {
         self.horizon.committed()
     }
 
-    /// What fence points are compared with.
+    /// What fences are compared with.
     pub fn horizon(&self) -> Horizon {
         self.horizon
     }
 
-    /// Releases from the front. A batch whose conditions hold waits for those before it, so that each
-    /// client's order is kept; nothing is lost by that, since point and time of a later one are not lower.
     fn advance(&mut self) {
-        while let Some(f) = self.fenced.front() {
-            if !self.horizon.admits(f.point, f.at) {
-                return;
-            }
-            self.released_end = f.batch.next();
-            self.fenced.pop_front();
+        let committed = self.committed_end();
+        let indexed = self.indexed_end.max(committed);
+        self.committed.advance(|point| point <= committed);
+        self.present.advance(|at| self.horizon.is_present(at));
+        self.indexed
+            .advance(|point| point <= indexed || planted::on("h21_capture_is_not_awaited"));
+        self.told.advance(|round| round <= self.heard);
+    }
+}
+
+/// One condition: each batch waits until some rising value has reached the batch's own.
+#[derive(Debug, Default)]
+struct Condition<T> {
+    /// The number of batches that have met it.
+    end: u64,
+    /// The rest, oldest first. An entry also stands for the batches between it and the previous entry.
+    waiting: VecDeque<(BatchId, T)>,
+}
+
+impl<T: Copy + Ord> Condition<T> {
+    fn require(&mut self, batch: BatchId, value: T) {
+        let is_full = self.waiting.len() >= HOLD_BATCHES_MAX;
+        match self.waiting.back_mut() {
+            // Both wait for the higher value, which can only delay the earlier batch.
+            Some(last) if is_full || value <= last.1 => *last = (batch, value.max(last.1)),
+            _ => self.waiting.push_back((batch, value)),
+        }
+    }
+
+    fn advance(&mut self, is_reached: impl Fn(T) -> bool) {
+        while let Some(&(batch, value)) = self.waiting.front()
+            && is_reached(value)
+        {
+            self.end = batch.0 + 1;
+            self.waiting.pop_front();
         }
     }
 }

@@ -58,16 +58,9 @@ impl Horizon {
         self.committed
     }
 
-    /// Whether what depends on `point` may leave, when the fence that told it had been received by `at`: its effects are
-    /// durable, and it is of the present.
+    /// Whether this writer was the only one at some moment after a fence was received at `at`.
     ///
-    /// H14: only a moment *after* the fence counts. The lease having been valid when the reply was read, or when this
-    /// writer last wrote, proves nothing about a process that was stopped since.
-    pub fn admits(&self, point: Offset, at: BootTime) -> bool {
-        point <= self.committed && self.is_present(at)
-    }
-
-    /// Whether what was fenced by `at` is of the present, be it durable or not.
+    /// An earlier moment proves nothing, since the process may have been stopped in between (H14).
     pub fn is_present(&self, at: BootTime) -> bool {
         at < self.sole_until || planted::on("h14_release_without_lease")
     }

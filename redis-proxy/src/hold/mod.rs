@@ -20,14 +20,18 @@ mod expected;
 mod gate;
 mod horizon;
 pub mod keyed;
+mod outbox;
 mod touched;
 mod waiter;
 
 pub use caches::{Cache, Round};
 pub use clean::CleanReads;
 pub use expected::{Answered, Asked, Expected, ServerCommands, is_certain_refusal, runs_script};
-pub use gate::{BatchId, FenceWentBack, Gate};
+pub use gate::{BatchId, FenceWentBack, Gate, Released, Ticket};
 pub use horizon::Horizon;
+#[cfg(test)]
+pub(crate) use outbox::tests::Early;
+pub use outbox::{EarlyRelease, Invalidates, Outbox, ReplyKind};
 pub use touched::{ReadKeys, Touched};
 pub use waiter::Waiter;
 
@@ -96,15 +100,9 @@ struct State {
     gate: Gate,
     /// Who waits for which batch, oldest first; a client once per batch at most.
     waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
-    /// Batches of which clients that cache have not heard, and by which round they will have.
-    untold: VecDeque<(BatchId, Round)>,
-    /// Who waits for that, though the batch is released.
-    waiting_untold: Vec<(BatchId, Vec<Arc<AtomicWaker>>)>,
+    /// Who waits for a batch that is released, until caching clients have heard of it.
+    waiting_untold: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
 }
-
-/// A place in the hold: the batch that some received bytes belong to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(BatchId);
 
 impl Hold {
     /// The hold of a session that begins when `committed` is committed and the lease lasts until
@@ -118,8 +116,7 @@ impl Hold {
         let state = State {
             gate: Gate::before(horizon),
             waiting: VecDeque::new(),
-            untold: VecDeque::new(),
-            waiting_untold: Vec::new(),
+            waiting_untold: VecDeque::new(),
         };
         Hold {
             shared: Arc::new(Shared {
@@ -133,7 +130,7 @@ impl Hold {
                 times_free: AtomicU64::new(0),
                 free_at: AtomicU64::new(0),
                 caches: Arc::default(),
-                told_end: AtomicU64::new(u64::MAX),
+                told_end: AtomicU64::new(0),
             }),
         }
     }
@@ -169,11 +166,7 @@ impl Hold {
     pub fn fenced(&self, batch: BatchId, point: Offset) -> Result<(), FenceWentBack> {
         let at = self.shared.env.now();
         let round = self.begin_round();
-        if round > *self.shared.caches.heard().borrow() {
-            self.lock().untold.push_back((batch, round));
-            self.tell();
-        }
-        let fenced = self.change(|gate| gate.fenced(batch, point, at));
+        let fenced = self.change(|gate| gate.fenced(batch, point, at, round));
         self.note_fence(at);
         fenced
     }
@@ -216,30 +209,11 @@ impl Hold {
         let mut heard = caches.heard();
         let telling = async {
             while heard.changed().await.is_ok() {
-                self.tell();
+                let round = *heard.borrow();
+                self.change(|gate| gate.heard(round));
             }
         };
         tokio::join!(caches.run(|d| env.sleep(d)), telling);
-    }
-
-    /// Lets go what waited only for clients that cache to have heard of it.
-    fn tell(&self) {
-        let heard = *self.shared.caches.heard().borrow();
-        let mut state = self.lock();
-        while state.untold.front().is_some_and(|(_, round)| *round <= heard) {
-            state.untold.pop_front();
-        }
-        let end = state.untold.front().map_or(u64::MAX, |(batch, _)| batch.get());
-        self.shared.told_end.store(end, Ordering::Release);
-        let (told, untold) = std::mem::take(&mut state.waiting_untold)
-            .into_iter()
-            .partition(|(batch, _)| batch.get() < end);
-        state.waiting_untold = untold;
-        drop(state);
-        let told: Vec<(BatchId, Vec<Arc<AtomicWaker>>)> = told;
-        for waker in told.iter().flat_map(|(_, wakers)| wakers) {
-            waker.wake();
-        }
     }
 
     /// An append was answered: everything before `end` is committed. `sent_at` is when the attempt that was
@@ -372,20 +346,26 @@ impl Hold {
         let mut released = Vec::new();
         let mut state = self.lock();
         let result = f(&mut state.gate);
-        let end = state.gate.released_end();
-        while state.waiting.front().is_some_and(|(batch, _)| *batch < end) {
+        let Released { end, told_end, .. } = state.gate.released();
+        while state
+            .waiting_untold
+            .front()
+            .is_some_and(|(batch, _)| batch.get() < told_end)
+        {
+            released.extend(state.waiting_untold.pop_front());
+        }
+        while state.waiting.front().is_some_and(|(batch, _)| batch.get() < end) {
             released.extend(state.waiting.pop_front());
         }
+        let untold = released.iter().filter(|(batch, _)| batch.get() >= told_end);
+        state.waiting_untold.extend(untold.cloned());
         // Before the wakers, and under the lock so that two changes can't store in the wrong order.
-        self.shared.released_end.store(end.get(), Ordering::Release);
+        self.shared.released_end.store(end, Ordering::Release);
+        self.shared.told_end.store(told_end, Ordering::Release);
         let horizon = state.gate.horizon();
         self.shared
             .horizon
             .send_if_modified(|told| std::mem::replace(told, horizon) != horizon);
-        if let Some((untold, _)) = state.untold.front().copied() {
-            let waiting = released.iter().filter(|(batch, _)| *batch >= untold).cloned();
-            state.waiting_untold.extend(waiting);
-        }
         drop(state);
         for waker in released.iter().flat_map(|(_, wakers)| wakers) {
             waker.wake();
@@ -440,7 +420,7 @@ mod tests {
         assert!(!task.is_finished());
         let mut waiter = hold.waiter();
         let ticket = waiter.ticket();
-        assert_eq!(task.await, Some(ticket.0));
+        assert_eq!(task.await, Some(ticket.batch()));
     }
 
     #[tokio::test]

@@ -1,8 +1,8 @@
 //! One client's place in the hold: which batch its answers wait for, and what wakes it.
 
-use super::{BatchId, Hold, Round, Ticket};
+use super::{BatchId, EarlyRelease, Hold, Outbox, ReadKeys, Released, Round, Ticket};
 use futures_util::task::AtomicWaker;
-use redoubt_env::planted;
+use redoubt_types::Offset;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,8 @@ impl Waiter {
         let shared = &self.hold.shared;
         let mut state = self.hold.lock();
         let opens = state.gate.open_is_empty();
-        let batch = state.gate.join();
+        let ticket = state.gate.join();
+        let batch = ticket.batch();
         let before = self.joined.filter(|(_, last)| *last >= state.gate.released_end());
         if before.is_none_or(|(_, last)| last != batch) {
             let waker = Arc::clone(&self.waker);
@@ -45,15 +46,29 @@ impl Waiter {
         if opens {
             shared.joined.notify_one();
         }
-        Ticket(batch)
+        ticket
     }
 
-    /// Whether what the ticket stands for may leave.
-    pub fn is_released(&self, ticket: Ticket) -> bool {
-        if planted::on("hold_no_hold") {
-            return true;
+    /// What the session's gate has released. Dedicated connections get no clean reads.
+    pub fn progress(&self) -> Released {
+        // Both only rise, so the order of these loads does not matter.
+        Released {
+            end: self.hold.shared.released_end.load(Ordering::Acquire),
+            told_end: self.hold.shared.told_end.load(Ordering::Acquire),
+            reads_end: 0,
+            committed: Offset::ZERO,
         }
-        ticket.0.get() < self.hold.shared.released_end.load(Ordering::Acquire)
+    }
+
+    /// Whether no invalidation in `outbox` waits for more than `round`, or the client itself.
+    pub fn has_told(&self, outbox: &Outbox, round: Round) -> bool {
+        let released = self.hold.lock().gate.released_after(round);
+        outbox.would_tell(&released, self)
+    }
+
+    /// Whether the ticket's batch is committed and present.
+    pub fn is_released(&self, ticket: Ticket) -> bool {
+        self.progress().unchanging(ticket)
     }
 
     /// Whether anybody caches what it reads.
@@ -61,25 +76,8 @@ impl Waiter {
         !self.hold.shared.caches.is_empty()
     }
 
-    /// Whether clients that cache have heard of what the ticket stands for.
-    pub fn is_told(&self, ticket: Ticket) -> bool {
-        ticket.0.get() < self.hold.shared.told_end.load(Ordering::Acquire)
-    }
-
-    /// Whether that is so as soon as `round` is heard.
-    pub fn is_told_by(&self, ticket: Ticket, round: Round) -> bool {
-        let state = self.hold.lock();
-        let mut untold = state.untold.iter();
-        untold.all(|(batch, told_by)| *batch > ticket.0 || *told_by <= round)
-    }
-
-    /// Whether a script keeps the server busy: see [`Hold::server_is_busy`].
-    pub fn server_is_busy(&self) -> bool {
-        self.hold.is_busy()
-    }
-
     /// Has `waker` woken at every release of a ticket of this client. To be called *before*
-    /// [`Waiter::is_released`], or a release between the two is missed.
+    /// [`Waiter::progress`], or a release between the two is missed.
     pub fn register(&self, waker: &Waker) {
         self.waker.register(waker);
     }
@@ -95,6 +93,16 @@ impl Waiter {
             }
         })
         .await;
+    }
+}
+
+impl EarlyRelease for Waiter {
+    fn server_is_busy(&self) -> bool {
+        self.hold.is_busy()
+    }
+
+    fn are_clean(&self, _: &ReadKeys, _: Offset) -> bool {
+        false
     }
 }
 

@@ -14,7 +14,7 @@ fn replies() -> (Replies, Hold) {
 }
 
 fn receive(replies: &mut Replies, bytes: &[u8], ms: u64) {
-    replies.tail(bytes.len()).extend_from_slice(bytes);
+    replies.tail(bytes.len()).put_slice(bytes);
     replies
         .received(bytes.len(), BootTime::new(Duration::from_millis(ms)))
         .unwrap();
@@ -107,7 +107,7 @@ async fn there_is_no_room_past_the_bound() {
 #[tokio::test]
 async fn what_is_no_answer_is_an_error() {
     let (mut replies, _hold) = replies();
-    replies.tail(4).extend_from_slice(b"oops");
+    replies.tail(4).put_slice(b"oops");
     assert!(replies.received(4, BootTime::default()).is_err());
 }
 

@@ -7,14 +7,13 @@
 use super::allowance::Allowance;
 use super::flights::{Piece, Slot};
 use super::names::Names;
-use super::outbox::Outbox;
 use super::plain::{Fit, Plain};
 use super::ready::Signal;
 use crate::client::Permit;
 use crate::client::inspect::{Verdict, inspect, names_set_repl};
 use crate::client::peers::Peers;
 use crate::hold::keyed::Keyed;
-use crate::hold::{ReadKeys, runs_script};
+use crate::hold::{Outbox, ReadKeys, runs_script};
 use crate::pause::Writes;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::net::Conn;
@@ -217,7 +216,7 @@ impl Guest {
 
     /// Takes in a piece of an answer.
     pub(super) fn receive(&mut self, piece: Piece<'_>) {
-        self.outbox.hold(piece);
+        piece.put_in(&mut self.outbox);
         self.unanswered -= usize::from(piece.ends);
         self.allowance.received(piece.bytes.len(), piece.ends);
         if self.allowance.is_exceeded() && matches!(self.then, Then::Stays) {

@@ -6,20 +6,18 @@
 //! fence costs no round trip of its own. A client whose command needs a connection of its own gets one once it has had
 //! all its answers, and comes back when it needs it no more. There is one worker for each version of RESP.
 //!
-//! `flights` says whose each answer is and when it may leave, `guest` what of a client's bytes may go to the shared
-//! connection, [`plain`] which commands may, `allowance` how many at once, `outbox` keeps the answers, `worker` moves the
-//! bytes.
+//! `flights` says whose each answer is, `guest` which of a client's bytes may go to the shared connection, [`plain`] which
+//! commands may, and `allowance` how many at once. `worker` moves the bytes, and [`crate::hold`] decides when answers may leave.
 
 mod allowance;
 mod flights;
 mod guest;
 mod link;
 mod names;
-mod outbox;
 pub mod plain;
 mod ready;
 mod worker;
 
 pub(super) use names::Names;
-pub(crate) use outbox::Total;
+pub(crate) use worker::Total;
 pub(super) use worker::Worker;

@@ -13,18 +13,18 @@ mod fly;
 mod receive;
 mod serve;
 mod spare;
+mod watched;
 
 use super::allowance::Allowance;
-use super::flights::{FlightId, Flights, Slot};
+use super::flights::{Flights, Slot};
 use super::guest::{Guest, Then};
 use super::link::Link;
-use super::outbox::{Outbox, Total};
 use super::plain::Plain;
 use super::ready::{Ready, Signal};
 use crate::client::protocol::Protocol;
 use crate::client::turn::Turn;
 use crate::client::{Arrival, Common, asked_to_leave};
-use crate::hold::{Busy, Horizon, Round};
+use crate::hold::{Busy, Horizon, Outbox, Round};
 use crate::pause::{self, Writes};
 use crate::session::Session;
 use crate::upstream::Proven;
@@ -40,15 +40,28 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
+use watched::Watched;
 
 type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// How often it is looked who has waited too long, within a release deadline: a timer for each flight would cost more than
 /// the flight.
 const CHECKS_PER_DEADLINE: u32 = 16;
+
+/// A copy of the number of bytes that a worker owes its clients, for monitoring.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Total(Arc<AtomicUsize>);
+
+impl Total {
+    /// The number.
+    pub(crate) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// The state of one worker, for one session.
 pub(in crate::client) struct Worker {
@@ -80,16 +93,12 @@ pub(in crate::client) struct Worker {
     outbound: BytesMut,
     /// What is read goes here first: an idle client keeps no buffer.
     scratch: Box<[u8]>,
-    horizon: watch::Receiver<Horizon>,
-    horizon_changed: Waiting<()>,
-    indexed: watch::Receiver<Offset>,
-    indexed_changed: Waiting<()>,
+    horizon: Watched<Horizon>,
+    indexed: Watched<Offset>,
     /// The last round of clients that cache which was heard.
-    heard: watch::Receiver<Round>,
-    heard_changed: Waiting<()>,
+    heard: Watched<Round>,
     /// What the server says while a script keeps it busy.
-    busy: watch::Receiver<Option<Busy>>,
-    busy_changed: Waiting<()>,
+    busy: Watched<Option<Busy>>,
     patience: Patience,
     /// When a fence is to be asked for again.
     again: Option<Waiting<()>>,
@@ -99,7 +108,7 @@ pub(in crate::client) struct Worker {
     held_writes: Option<Arc<Writes>>,
     /// When it is a stall that nothing can be sent, and what had landed when that was asked for.
     stall: Option<Waiting<()>>,
-    stall_landed: Option<FlightId>,
+    stall_landed: Option<u64>,
     /// Nothing can be sent for longer than usual: those who wait are listened to.
     stalled: bool,
     /// Those who are to be listened to in a stall.
@@ -107,6 +116,7 @@ pub(in crate::client) struct Worker {
     /// When an idle connection is used lest it be closed.
     idle: Option<Waiting<()>>,
     /// Bytes that all clients are owed.
+    owed: usize,
     total: Total,
     /// For clients that need a connection of their own.
     spares: Vec<Proven>,
@@ -129,8 +139,7 @@ impl Worker {
     ) -> Self {
         let total = Total::default();
         session.counts(total.clone());
-        let (horizon, indexed) = (session.hold.horizon(), session.clean.indexed());
-        let (heard, busy) = (session.hold.heard(), session.hold.busy());
+        let mut horizon = Watched::new(session.hold.horizon());
         Worker {
             drain: Box::pin(asked_to_leave(&common, &session)),
             draining: false,
@@ -139,14 +148,11 @@ impl Worker {
             paused: pause::Watcher::new(Arc::clone(&session), common.env.clone()),
             held_writes: None,
             patience: Patience::new(common.options.fence_failing_max),
-            horizon_changed: changed(horizon.clone()),
+            flights: Flights::new(horizon.get()),
             horizon,
-            indexed_changed: changed(indexed.clone()),
-            indexed,
-            heard_changed: changed(heard.clone()),
-            heard,
-            busy_changed: changed(busy.clone()),
-            busy,
+            indexed: Watched::new(session.clean.indexed()),
+            heard: Watched::new(session.hold.heard()),
+            busy: Watched::new(session.hold.busy()),
             common,
             session,
             arrivals,
@@ -162,7 +168,6 @@ impl Worker {
             scripts: Vec::new(),
             flew_scripts: false,
             plain: Arc::default(),
-            flights: Flights::default(),
             outbound: BytesMut::new(),
             scratch: vec![0; CLIENT_READ_BYTES_MIN].into(),
             again: None,
@@ -171,6 +176,7 @@ impl Worker {
             stalled: false,
             ahead: Vec::new(),
             idle: None,
+            owed: 0,
             total,
             spares: Vec::new(),
             sparing: None,
@@ -198,6 +204,7 @@ impl Worker {
             Poll::Pending
         });
         tokio::task::unconstrained(serve).await;
+        self.total.0.store(0, Ordering::Relaxed);
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) {
@@ -222,6 +229,12 @@ impl Worker {
         }
         self.keep_spares(cx);
         self.poll_deadline(cx);
+        debug_assert!(
+            self.owed == 0 || !self.guests.is_empty(),
+            "{} bytes are owed to nobody",
+            self.owed
+        );
+        self.total.0.store(self.owed, Ordering::Relaxed);
     }
 
     /// Takes clients in: new ones, and those that come back.
@@ -266,7 +279,7 @@ impl Worker {
             peer: arrival.peer,
             signal: Signal::new(slot.key, Arc::clone(&self.ready)),
             input: arrival.input,
-            outbox: Outbox::new(self.total.clone()),
+            outbox: Outbox::default(),
             unanswered: 0,
             allowance: Allowance::default(),
             is_full: false,
@@ -289,7 +302,7 @@ impl Worker {
         let deadline = self.common.options.release_deadline;
         loop {
             let waits = self.stalled && !self.deferred.is_empty();
-            if !waits && self.flights.held_since().is_none() {
+            if !waits && !self.flights.is_holding() {
                 self.deadline = None;
                 return;
             }
@@ -312,24 +325,22 @@ impl Worker {
         let now = self.common.env.now();
         let session = Arc::clone(&self.session);
         let overdue = |since: BootTime| now >= session.counts_from(since).plus(deadline);
-        let held: Vec<_> = self.flights.held_if(overdue).collect();
-        for (slot, flight) in held {
-            let guest = self.guests.get(slot.key).filter(|g| g.slot == slot);
-            // Its clean reads may have left.
-            if guest.is_some_and(|guest| guest.outbox.holds_of(flight)) {
-                self.drop_guest(slot);
-            }
-        }
-        self.guests
-            .retain(|_, guest| !guest.waits_since.is_some_and(overdue));
+        self.drop_guests(|guest| {
+            guest.outbox.held_since().is_some_and(overdue) || guest.waits_since.is_some_and(overdue)
+        });
     }
-}
 
-fn changed<T: Send + Sync + 'static>(mut watched: watch::Receiver<T>) -> Waiting<()> {
-    Box::pin(async move {
-        if watched.changed().await.is_err() {
-            // The hold is gone, and with it this worker.
-            std::future::pending::<()>().await;
+    /// Takes a client out. Every client leaves this way, so that `owed` stays right.
+    fn remove_guest(&mut self, key: usize) -> Guest {
+        let guest = self.guests.remove(key);
+        self.owed -= guest.outbox.len();
+        guest
+    }
+
+    fn drop_guests(&mut self, is_dropped: impl Fn(&Guest) -> bool) {
+        let dropped = self.guests.iter().filter(|(_, guest)| is_dropped(guest));
+        for key in dropped.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.remove_guest(key);
         }
-    })
+    }
 }

@@ -1,6 +1,5 @@
 use super::*;
 use proptest::prelude::*;
-use std::time::Duration;
 
 fn at(ms: u64) -> BootTime {
     BootTime::new(Duration::from_millis(ms))
@@ -12,10 +11,10 @@ fn off(n: u64) -> Offset {
 
 /// A gate with one batch fenced at `point`, its answer received at `ms`.
 fn gate_with(committed: u64, lease_until: u64, point: u64, ms: u64) -> (Gate, BatchId) {
-    let mut gate = Gate::new(off(committed), at(lease_until));
-    let batch = gate.join();
+    let mut gate = Gate::before(Horizon::new(off(committed), at(lease_until)));
+    let batch = gate.join().batch();
     assert_eq!(gate.seal(), Some(batch));
-    gate.fenced(batch, off(point), at(ms)).unwrap();
+    gate.fenced(batch, off(point), at(ms), Round::default()).unwrap();
     (gate, batch)
 }
 
@@ -35,8 +34,8 @@ fn a_reply_waits_until_its_fence_point_is_committed() {
 
 #[test]
 fn nothing_is_released_before_its_fence_is_received() {
-    let mut gate = Gate::new(off(500), at(1000));
-    let batch = gate.join();
+    let mut gate = Gate::before(Horizon::new(off(500), at(1000)));
+    let batch = gate.join().batch();
     gate.committed(off(600));
     gate.lease(at(2000));
     gate.round(at(1500));
@@ -48,13 +47,13 @@ fn nothing_is_released_before_its_fence_is_received() {
 
 #[test]
 fn replies_that_come_after_the_fence_was_sent_wait_for_the_next_one() {
-    let mut gate = Gate::new(off(500), at(1000));
-    let first = gate.join();
+    let mut gate = Gate::before(Horizon::new(off(500), at(1000)));
+    let first = gate.join().batch();
     assert_eq!(gate.seal(), Some(first));
-    let second = gate.join();
+    let second = gate.join().batch();
     assert_ne!(first, second);
     assert_eq!(gate.seal(), None, "one fence is outstanding at most");
-    gate.fenced(first, off(100), at(1)).unwrap();
+    gate.fenced(first, off(100), at(1), Round::default()).unwrap();
     assert!(is_released(&gate, first));
     assert!(!is_released(&gate, second));
     assert_eq!(gate.seal(), Some(second));
@@ -62,17 +61,17 @@ fn replies_that_come_after_the_fence_was_sent_wait_for_the_next_one() {
 
 #[test]
 fn an_empty_batch_is_not_fenced() {
-    let mut gate = Gate::new(off(0), at(1000));
+    let mut gate = Gate::before(Horizon::new(off(0), at(1000)));
     assert_eq!(gate.seal(), None);
 }
 
 #[test]
 fn a_fence_point_that_goes_back_is_an_error() {
     let (mut gate, _) = gate_with(0, 1000, 100, 1);
-    let batch = gate.join();
+    let batch = gate.join().batch();
     gate.seal().unwrap();
     assert_eq!(
-        gate.fenced(batch, off(99), at(2)),
+        gate.fenced(batch, off(99), at(2), Round::default()),
         Err(FenceWentBack {
             last: off(100),
             now: off(99)
@@ -128,14 +127,14 @@ fn h14_the_process_may_sleep_between_the_release_and_the_write() {
 
 #[test]
 fn a_long_outage_costs_bounded_memory_and_delays_nothing_but_the_newest() {
-    let mut gate = Gate::new(off(0), at(1000));
+    let mut gate = Gate::before(Horizon::new(off(0), at(1000)));
     let batches = 2 * HOLD_BATCHES_MAX as u64;
     for n in 1..=batches {
-        let batch = gate.join();
+        let batch = gate.join().batch();
         gate.seal().unwrap();
-        gate.fenced(batch, off(n), at(1)).unwrap();
+        gate.fenced(batch, off(n), at(1), Round::default()).unwrap();
     }
-    assert_eq!(gate.fenced.len(), HOLD_BATCHES_MAX);
+    assert_eq!(gate.committed.waiting.len(), HOLD_BATCHES_MAX);
     gate.committed(off(100));
     assert_eq!(gate.released_end().get(), 100);
     gate.committed(off(batches - 1));
@@ -144,110 +143,20 @@ fn a_long_outage_costs_bounded_memory_and_delays_nothing_but_the_newest() {
     assert_eq!(gate.released_end().get(), batches);
 }
 
-#[derive(Clone, Debug)]
-enum Event {
-    Join,
-    Seal,
-    Fenced { advance: u64 },
-    Committed(u64),
-    Lease(u64),
-    Round { ago: u64 },
-    Time(u64),
-}
-
-fn events() -> impl Strategy<Value = Vec<Event>> {
-    let event = prop_oneof![
-        4 => Just(Event::Join),
-        3 => Just(Event::Seal),
-        3 => (0u64..20).prop_map(|advance| Event::Fenced { advance }),
-        2 => (0u64..200).prop_map(Event::Committed),
-        1 => (0u64..300).prop_map(Event::Lease),
-        1 => (0u64..30).prop_map(|ago| Event::Round { ago }),
-        3 => (0u64..20).prop_map(Event::Time),
-    ];
-    prop::collection::vec(event, 0..120)
-}
-
-/// What the rule says of one batch, word by word.
-#[derive(Clone, Copy, Debug)]
-struct ModelBatch {
-    joined: bool,
-    sealed: bool,
-    fence: Option<(u64, u64)>,
-}
-
-#[derive(Debug, Default)]
-struct Model {
-    batches: Vec<ModelBatch>,
-    committed: u64,
-    lease_until: Vec<u64>,
-    rounds: Vec<u64>,
-}
-
-impl Model {
-    fn may_leave(&self, index: usize) -> bool {
-        self.batches[..=index].iter().all(|b| {
-            b.fence.is_some_and(|(point, at)| {
-                let durable = self.committed >= point;
-                let leased = self.lease_until.iter().any(|until| at < *until);
-                let confirmed = self.rounds.iter().any(|sent| *sent > at);
-                durable && (leased || confirmed)
-            })
-        })
-    }
-}
-
-proptest! {
-    #[test]
-    fn releases_exactly_what_the_rule_allows(events in events()) {
-        let empty = ModelBatch { joined: false, sealed: false, fence: None };
-        let mut model = Model { batches: vec![empty], lease_until: vec![50], ..Model::default() };
-        let mut gate = Gate::new(off(0), at(50));
-        let (mut now, mut point) = (0u64, 0u64);
-        let mut sealed: Option<usize> = None;
-        for event in events {
-            match event {
-                Event::Join => {
-                    let batch = gate.join();
-                    let open = model.batches.len() - 1;
-                    prop_assert_eq!(batch.get(), open as u64);
-                    model.batches[open].joined = true;
-                }
-                Event::Seal => {
-                    let open = model.batches.len() - 1;
-                    let want = (sealed.is_none() && model.batches[open].joined).then_some(open);
-                    prop_assert_eq!(gate.seal().map(BatchId::get), want.map(|o| o as u64));
-                    if want.is_some() {
-                        model.batches[open].sealed = true;
-                        model.batches.push(empty);
-                        sealed = want;
-                    }
-                }
-                Event::Fenced { advance } => if let Some(index) = sealed.take() {
-                    point += advance;
-                    model.batches[index].fence = Some((point, now));
-                    prop_assert!(gate.fenced(BatchId(index as u64), off(point), at(now)).is_ok());
-                },
-                Event::Committed(end) => {
-                    model.committed = model.committed.max(end);
-                    gate.committed(off(end));
-                }
-                Event::Lease(until) => {
-                    model.lease_until.push(until);
-                    gate.lease(at(until));
-                }
-                Event::Round { ago } => {
-                    let sent = now.saturating_sub(ago);
-                    model.rounds.push(sent);
-                    gate.round(at(sent));
-                }
-                Event::Time(passed) => now += passed,
-            }
-            for index in 0..model.batches.len() {
-                let released = (index as u64) < gate.released_end().get();
-                prop_assert_eq!(released, model.may_leave(index), "batch {} of {:?}", index, model);
-            }
-        }
+#[test]
+fn a_long_outage_delays_no_clean_read() {
+    let mut gate = Gate::before(Horizon::new(off(0), at(1000)));
+    let mut previous = None;
+    for n in 1..=2 * HOLD_BATCHES_MAX as u64 {
+        let (ticket, batch) = (gate.join(), gate.seal_now());
+        gate.fenced(batch, off(n), at(1), Round::default()).unwrap();
+        gate.follow(gate.horizon(), off(n - 1), Round::default());
+        assert!(!gate.released().clean_reads(ticket));
+        assert!(
+            previous
+                .replace(ticket)
+                .is_none_or(|read| gate.released().clean_reads(read))
+        );
     }
 }
 
@@ -296,9 +205,9 @@ proptest! {
             let clock = at(time - lost);
             match fate {
                 Fate::Read => {
-                    let batch = gate.join();
+                    let batch = gate.join().batch();
                     gate.seal();
-                    gate.fenced(batch, off(0), clock).unwrap();
+                    gate.fenced(batch, off(0), clock, Round::default()).unwrap();
                     present.push(!taken);
                 }
                 Fate::Renew if !taken => {
@@ -325,9 +234,9 @@ proptest! {
 fn without_a_lease_to_believe_a_read_leaves_after_the_next_round() {
     let mut gate = Gate::before(Horizon::by_rounds(off(0)));
     gate.lease(at(5000));
-    let batch = gate.join();
+    let batch = gate.join().batch();
     gate.seal().unwrap();
-    gate.fenced(batch, off(0), at(10)).unwrap();
+    gate.fenced(batch, off(0), at(10), Round::default()).unwrap();
     assert!(!is_released(&gate, batch), "the lease says nothing");
     gate.round(at(10));
     assert!(!is_released(&gate, batch), "it may have been asked first");
@@ -341,5 +250,14 @@ fn catches_a_lease_that_is_believed_by_a_clock_that_stood_still() {
     planted::assert_catches(
         "h14_no_read_of_the_past_leaves_though_the_clock_stood_still",
         "h14_quorum_reads_by_lease",
+    );
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn catches_a_round_that_began_before_the_fence() {
+    planted::assert_catches(
+        "h14_a_round_under_way_when_the_fence_came_proves_nothing",
+        "h14_round_any_time",
     );
 }

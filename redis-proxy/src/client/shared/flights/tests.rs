@@ -1,4 +1,5 @@
 use super::*;
+use crate::hold::Early;
 use proptest::prelude::*;
 use redoubt_resp::request::RequestHead;
 use std::collections::BTreeMap;
@@ -30,7 +31,48 @@ static FENCE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     format!("${}\r\n{text}\r\n", text.len()).into_bytes()
 });
 
-fn seal(flights: &mut Flights) -> FlightId {
+fn flights() -> Flights {
+    Flights::new(Horizon::by_rounds(Offset::ZERO))
+}
+
+/// The clients that are to be served after this progress.
+fn release(flights: &mut Flights, horizon: Horizon, indexed: Offset) -> Vec<Slot> {
+    flights.follow(horizon, indexed, Round::default());
+    std::iter::from_fn(|| flights.next_released()).collect()
+}
+
+/// Feeds `bytes`, received at `ms`, to the outboxes of the clients.
+fn deliver(flights: &mut Flights, bytes: &[u8], ms: u64, outboxes: &mut [Outbox]) {
+    let put = |arrived: Arrived<'_>| {
+        if let Arrived::Reply(piece) = arrived {
+            piece.put_in(&mut outboxes[piece.slot().key]);
+        }
+    };
+    flights.received(bytes, at(ms), put).unwrap();
+}
+
+/// Calls `take` with a piece of the answer to a plain command.
+pub(in crate::client::shared) fn with_piece(
+    ticket: Ticket,
+    bytes: &[u8],
+    ends: bool,
+    take: impl FnOnce(Piece<'_>),
+) {
+    let sent = &Sent {
+        slot: slot(0),
+        ticket,
+        asked: Asked::Command,
+        reads: None,
+    };
+    take(Piece {
+        sent,
+        received: at(1),
+        bytes,
+        ends,
+    });
+}
+
+fn seal(flights: &mut Flights) -> BatchId {
     flights.seal(Mark::default(), &mut BytesMut::new())
 }
 
@@ -44,12 +86,16 @@ fn fence(n: u64) -> Vec<u8> {
 type Got = (usize, u64, Vec<u8>);
 
 /// Feeds `bytes` in pieces of `cut`; returns what each client got, with the flight, and the fences.
-fn feed(flights: &mut Flights, bytes: &[u8], cut: usize) -> (Vec<Got>, Vec<FlightId>) {
+fn feed(flights: &mut Flights, bytes: &[u8], cut: usize) -> (Vec<Got>, Vec<BatchId>) {
     let (mut replies, mut fences) = (Vec::new(), Vec::new());
     for piece in bytes.chunks(cut) {
         flights
             .received(piece, at(1), |arrived| match arrived {
-                Arrived::Reply(piece) => replies.push((piece.slot.key, piece.flight.0, piece.bytes.to_vec())),
+                Arrived::Reply(piece) => replies.push((
+                    piece.slot().key,
+                    piece.sent.ticket.batch().get(),
+                    piece.bytes.to_vec(),
+                )),
                 Arrived::Fence(id, value, _) => {
                     assert!(value.as_error().is_some() || fence_of(&value) != FenceAnswer::Malformed);
                     fences.push(id);
@@ -62,7 +108,7 @@ fn feed(flights: &mut Flights, bytes: &[u8], cut: usize) -> (Vec<Got>, Vec<Fligh
 
 #[test]
 fn a_flight_leaves_when_its_fence_point_is_committed_and_not_before() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     flights.send(slot(7), None);
     let id = seal(&mut flights);
     assert_eq!(flights.in_the_air(), 1);
@@ -71,36 +117,40 @@ fn a_flight_leaves_when_its_fence_point_is_committed_and_not_before() {
     assert_eq!((fences, flights.in_the_air()), (vec![id], 0));
     let mut horizon = Horizon::new(off(9), at(100));
     assert_eq!(
-        flights.release(horizon, Offset::ZERO),
+        release(&mut flights, horizon, Offset::ZERO),
         [],
         "it has no fence point"
     );
     assert!(flights.wants_fence());
-    flights.fenced(id, off(10), at(1)).unwrap();
+    flights.fenced(id, off(10), at(1), Round::default()).unwrap();
     assert!(!flights.wants_fence());
-    assert_eq!(flights.release(horizon, Offset::ZERO), [], "it is not committed");
+    assert_eq!(
+        release(&mut flights, horizon, Offset::ZERO),
+        [],
+        "it is not committed"
+    );
     horizon.commit(off(10));
-    assert_eq!(flights.release(horizon, Offset::ZERO), [slot(7)]);
-    assert!(id < flights.released().end);
-    assert_eq!(flights.held_since(), None);
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), [slot(7)]);
+    assert!(id < flights.gate.released_end());
+    assert!(!flights.is_holding());
 }
 
 #[test]
 fn h14_a_flight_whose_fence_came_after_the_lease_is_held() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     flights.send(slot(1), None);
     let id = seal(&mut flights);
     feed(&mut flights, &[b"+OK\r\n", &fence(0)[..]].concat(), 100);
-    flights.fenced(id, off(10), at(100)).unwrap();
+    flights.fenced(id, off(10), at(100), Round::default()).unwrap();
     let mut horizon = Horizon::new(off(10), at(100));
-    assert_eq!(flights.release(horizon, Offset::ZERO), []);
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), []);
     horizon.extend(at(101));
-    assert_eq!(flights.release(horizon, Offset::ZERO), [slot(1)]);
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), [slot(1)]);
 }
 
 #[test]
 fn h25_a_fence_that_is_refused_for_now_is_covered_by_a_later_one() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     flights.send(slot(1), None);
     let busy = seal(&mut flights);
     feed(&mut flights, &[b"+OK\r\n", &fence(0)[..]].concat(), 100);
@@ -109,24 +159,27 @@ fn h25_a_fence_that_is_refused_for_now_is_covered_by_a_later_one() {
     let horizon = Horizon::new(off(10), at(100));
     assert!(busy < later && flights.wants_fence());
     feed(&mut flights, &[b"+OK\r\n", &fence(1)[..]].concat(), 100);
-    flights.fenced(later, off(10), at(1)).unwrap();
-    assert_eq!(flights.release(horizon, Offset::ZERO), [slot(1), slot(2)]);
+    flights.fenced(later, off(10), at(1), Round::default()).unwrap();
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), [slot(1), slot(2)]);
 }
 
 #[test]
 fn a_fence_that_goes_back_is_told() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     for point in [10, 9] {
         flights.send(slot(1), None);
         let id = seal(&mut flights);
         feed(&mut flights, &[b"+OK\r\n", &fence(10 - point)[..]].concat(), 100);
-        assert_eq!(flights.fenced(id, off(point), at(1)).is_ok(), point == 10);
+        assert_eq!(
+            flights.fenced(id, off(point), at(1), Round::default()).is_ok(),
+            point == 10
+        );
     }
 }
 
 #[test]
 fn an_answer_too_many_is_noticed_at_the_next_fence_and_what_came_since_the_last_one_is_nobodys() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     let mut ids = Vec::new();
     for n in 1..=3 {
         flights.send(slot(n), None);
@@ -134,19 +187,19 @@ fn an_answer_too_many_is_noticed_at_the_next_fence_and_what_came_since_the_last_
     }
     let horizon = Horizon::new(off(10), at(100));
     feed(&mut flights, &[b"+OK\r\n", &fence(0)[..]].concat(), 100);
-    flights.fenced(ids[0], off(10), at(1)).unwrap();
+    flights.fenced(ids[0], off(10), at(1), Round::default()).unwrap();
     // The second client's command is answered twice.
     let shifted = [b"+one\r\n+two\r\n", &fence(1)[..], b"+three\r\n", &fence(2)].concat();
     let fell = flights.received(&shifted, at(1), |arrived| {
-        assert!(matches!(arrived, Arrived::Reply(piece) if piece.slot == slot(2)));
+        assert!(matches!(arrived, Arrived::Reply(piece) if piece.slot() == slot(2)));
     });
     assert!(matches!(fell, Err(OutOfStep::NoFence)), "{fell:?}");
     assert_eq!(flights.distrust(), [slot(2)]);
     flights.cut();
     let again = seal(&mut flights);
     feed(&mut flights, &fence(3), 100);
-    flights.fenced(again, off(10), at(1)).unwrap();
-    assert_eq!(flights.release(horizon, Offset::ZERO), [slot(1)]);
+    flights.fenced(again, off(10), at(1), Round::default()).unwrap();
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), [slot(1)]);
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -160,7 +213,7 @@ fn catches_answers_that_are_another_clients() {
 
 #[test]
 fn an_error_in_a_fences_place_releases_nothing_and_hides_no_shift_from_the_next() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     for n in 1..=2 {
         flights.send(slot(n), None);
         seal(&mut flights);
@@ -170,12 +223,15 @@ fn an_error_in_a_fences_place_releases_nothing_and_hides_no_shift_from_the_next(
     let fell = flights.received(&shifted, at(1), |_| {});
     assert!(matches!(fell, Err(OutOfStep::NoFence)), "{fell:?}");
     assert_eq!(flights.distrust(), [slot(1)]);
-    assert_eq!(flights.release(Horizon::new(off(10), at(100)), Offset::ZERO), []);
+    assert_eq!(
+        release(&mut flights, Horizon::new(off(10), at(100)), Offset::ZERO),
+        []
+    );
 }
 
 #[test]
 fn a_shift_that_errors_hide_from_one_fence_does_not_pass_the_next() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     (1..=2).for_each(|n| flights.send(slot(n), None));
     seal(&mut flights);
     // The first client's command is answered three times, twice with errors, which stand where the second's answer and
@@ -191,27 +247,60 @@ fn a_shift_that_errors_hide_from_one_fence_does_not_pass_the_next() {
 
 #[test]
 fn who_is_answered_late_in_a_flight_is_held_since_then() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     (1..=2).for_each(|n| flights.send(slot(n), None));
     seal(&mut flights);
-    flights.received(b"+OK\r\n", at(1), |_| {}).unwrap();
-    flights.received(b"+OK\r\n", at(50), |_| {}).unwrap();
-    assert_eq!(flights.held_since(), Some(at(1)));
-    let before = |time| move |since: BootTime| since < at(time);
-    let held: Vec<Slot> = flights.held_if(before(50)).map(|(slot, _)| slot).collect();
-    assert_eq!(held, [slot(1)]);
-    assert_eq!(flights.held_if(before(51)).count(), 2);
+    let mut outboxes: [Outbox; 3] = Default::default();
+    deliver(&mut flights, b"+OK\r\n", 1, &mut outboxes);
+    for (part, ms) in [(&b"+O"[..], 50), (b"K\r\n", 60)] {
+        deliver(&mut flights, part, ms, &mut outboxes);
+        assert_eq!(
+            outboxes.each_ref().map(Outbox::held_since),
+            [None, Some(at(1)), Some(at(50))]
+        );
+    }
+}
+
+#[test]
+fn what_depends_on_no_data_waits_for_nothing_but_what_is_before_it_while_the_server_is_busy() {
+    const BUSY: &[u8] = b"-BUSY x\r\n";
+    let (mut flights, mut outboxes) = (flights(), [Outbox::default()]);
+    (0..2).for_each(|_| flights.send(slot(0), None));
+    flights.send_script(slot(0));
+    flights.send(slot(0), None);
+    let id = seal(&mut flights);
+    for part in BUSY.repeat(4).chunks(4) {
+        deliver(&mut flights, part, 1, &mut outboxes);
+    }
+    let ([mut outbox], none) = (outboxes, flights.released());
+    let mut early = Early::default();
+    assert_eq!(outbox.release(&none, &early), b"", "the server may give fences");
+    early.is_busy = true;
+    outbox.refuse(b"-BUSY own\r\n");
+    assert_eq!(
+        outbox.release(&none, &early),
+        BUSY.repeat(2),
+        "a script may say so"
+    );
+    flights.fenced(id, off(0), at(1), Round::default()).unwrap();
+    release(&mut flights, Horizon::new(off(0), at(100)), off(0));
+    assert_eq!(
+        outbox.release(&flights.released(), &early).len(),
+        4 * BUSY.len() + 11
+    );
+    outbox.refuse(b"-BUSY own\r\n");
+    assert!(!outbox.has_held());
 }
 
 #[test]
 fn what_nobody_asked_for_is_an_error() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     assert!(flights.received(b"+OK\r\n", at(1), |_| {}).is_err());
 }
 
 #[test]
 fn after_a_cut_what_was_received_waits_for_a_fence_of_another_connection() {
-    let mut flights = Flights::default();
+    let mut flights = flights();
     flights.send(slot(1), None);
     seal(&mut flights);
     feed(&mut flights, b"+OK\r\n$4\r\nin", 100);
@@ -219,12 +308,12 @@ fn after_a_cut_what_was_received_waits_for_a_fence_of_another_connection() {
     assert!(flights.wants_fence());
     assert_eq!(flights.in_the_air(), 0);
     let horizon = Horizon::new(off(10), at(100));
-    assert_eq!(flights.release(horizon, Offset::ZERO), []);
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), []);
     let id = seal(&mut flights);
     let (replies, fences) = feed(&mut flights, &fence(1), 100);
     assert_eq!((replies.len(), &fences), (0, &vec![id]));
-    flights.fenced(id, off(10), at(1)).unwrap();
-    assert_eq!(flights.release(horizon, Offset::ZERO), [slot(1)]);
+    flights.fenced(id, off(10), at(1), Round::default()).unwrap();
+    assert_eq!(release(&mut flights, horizon, Offset::ZERO), [slot(1)]);
 }
 
 #[test]
@@ -233,49 +322,56 @@ fn h21_reads_wait_until_their_fence_point_is_indexed() {
         let args = vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")];
         ReadKeys::of(&RequestHead { args, arg_count: 2 }).unwrap()
     };
-    let mut flights = Flights::default();
+    let mut flights = flights();
     flights.send(slot(1), None);
     flights.send_read(slot(2), keys());
+    let early = flights.gate.join();
     let first = seal(&mut flights);
+    let late = flights.gate.join();
     flights.send(slot(3), None);
     let second = seal(&mut flights);
     let horizon = Horizon::new(off(5), at(100));
     feed(&mut flights, &[b"+OK\r\n+B\r\n", &fence(0)[..]].concat(), 100);
-    assert_eq!(flights.release(horizon, off(1000)), [], "it has no fence point");
-    flights.fenced(first, off(10), at(1)).unwrap();
-    assert_eq!(flights.release(horizon, off(9)), []);
+    assert_eq!(
+        release(&mut flights, horizon, off(1000)),
+        [],
+        "it has no fence point"
+    );
+    flights.follow(horizon, off(9), Round::default());
+    flights.fenced(first, off(10), at(1), Round::default()).unwrap();
+    assert_eq!(release(&mut flights, horizon, off(9)), []);
     assert!(flights.wants_index());
     assert_eq!(
-        flights.release(horizon, off(10)),
-        [slot(1), slot(2)],
-        "they are to be looked at"
+        release(&mut flights, horizon, off(10)),
+        [slot(2)],
+        "only the reader"
     );
     assert!(!flights.wants_index());
     let released = flights.released();
-    assert!(released.end == first && released.reads_end == second);
+    assert!(released.clean_reads(early) && !released.all(early) && !released.clean_reads(late));
     feed(&mut flights, &[b"+OK\r\n", &fence(1)[..]].concat(), 100);
-    flights.fenced(second, off(20), at(1)).unwrap();
+    flights.fenced(second, off(20), at(1), Round::default()).unwrap();
     assert!(!flights.wants_index(), "no read waits for it");
-    assert_eq!(flights.release(horizon, off(20)), [], "nobody there reads");
+    assert_eq!(release(&mut flights, horizon, off(20)), [], "nobody there reads");
     let mut later = horizon;
     later.commit(off(20));
-    assert_eq!(flights.release(later, off(20)).len(), 3);
-    assert_eq!(flights.released().end, flights.released().reads_end);
+    assert_eq!(release(&mut flights, later, off(20)).len(), 3);
+    assert!(flights.released().all(late));
 }
 
 #[test]
 fn h14_reads_are_of_the_present() {
     let args = vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")];
     let keys = ReadKeys::of(&RequestHead { args, arg_count: 2 }).unwrap();
-    let mut flights = Flights::default();
+    let mut flights = flights();
     flights.send_read(slot(2), keys);
     let id = seal(&mut flights);
     feed(&mut flights, &[b"+B\r\n", &fence(0)[..]].concat(), 100);
-    flights.fenced(id, off(10), at(100)).unwrap();
+    flights.fenced(id, off(10), at(100), Round::default()).unwrap();
     let mut horizon = Horizon::new(off(5), at(100));
-    assert_eq!(flights.release(horizon, off(10)), []);
+    assert_eq!(release(&mut flights, horizon, off(10)), []);
     horizon.extend(at(101));
-    assert_eq!(flights.release(horizon, off(10)), [slot(2)]);
+    assert_eq!(release(&mut flights, horizon, off(10)), [slot(2)]);
 }
 
 proptest! {
@@ -286,7 +382,7 @@ proptest! {
         flown in prop::collection::vec(prop::collection::vec((0usize..5, 0usize..40, any::<bool>()), 0..8), 1..8),
         cut in 1usize..70,
     ) {
-        let mut flights = Flights::default();
+        let mut flights = flights();
         let (mut wire, mut want) = (Vec::new(), BTreeMap::<usize, Vec<u8>>::new());
         let mut flight_of = BTreeMap::<usize, Vec<u64>>::new();
         for (flight, commands) in flown.iter().enumerate() {

@@ -1,14 +1,14 @@
-use super::super::flights::{FlightId, Flights, Released};
-use super::super::outbox::Total;
+use super::super::flights::tests::with_piece;
 use super::super::ready::Ready;
 use super::*;
 use crate::client::places::Places;
-use crate::hold::Asked;
-use crate::session::Mark;
+use crate::hold::{Early, Gate, Horizon, Round};
 use proptest::prelude::*;
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
+use redoubt_types::Offset;
 use redoubt_types::limits::GUEST_ANSWER_BYTES_MAX;
+use std::time::Duration;
 
 /// A server that knows SET, GET, EVAL, BLPOP and QUIT.
 fn plain() -> Plain {
@@ -38,7 +38,7 @@ fn guest() -> Guest {
         peer: String::new(),
         signal: Signal::new(0, Arc::<Ready>::default()),
         input: BytesMut::new(),
-        outbox: Outbox::new(Total::default()),
+        outbox: Outbox::default(),
         unanswered: 0,
         allowance: Allowance::default(),
         is_full: false,
@@ -163,43 +163,34 @@ fn a_look_is_enough_to_know_that_a_client_moves() {
     assert!(matches!(guest.then, Then::Moves(Some(head)) if head.is(0, "BLPOP")));
 }
 
-fn piece(flight: FlightId, bytes: &[u8], ends: bool) -> Piece<'_> {
-    Piece {
-        slot: Slot { key: 0, id: 0 },
-        flight,
-        bytes,
-        ends,
-        reads: None,
-        asked: Asked::Command,
-    }
-}
-
-fn up_to(end: FlightId) -> Released {
-    Released { end, reads_end: end }
+/// Releases the open batch.
+fn release(gate: &mut Gate, guest: &mut Guest) {
+    let batch = gate.seal_now();
+    gate.fenced(batch, Offset::ZERO, BootTime::default(), Round::default())
+        .unwrap();
+    guest.outbox.release(&gate.released(), &Early::default());
 }
 
 #[test]
 fn who_gets_large_answers_moves_once_none_is_held_and_takes_the_rest_along() {
-    let (mut guest, mut flights) = (guest(), Flights::default());
+    let horizon = Horizon::new(Offset::ZERO, BootTime::new(Duration::from_secs(1)));
+    let (mut guest, mut gate) = (guest(), Gate::before(horizon));
     guest.unanswered = 2;
-    let (first, end) = (
-        flights.seal(Mark::default(), &mut BytesMut::new()),
-        flights.seal(Mark::default(), &mut BytesMut::new()),
-    );
-    guest.receive(piece(first, &[b'x'; GUEST_ANSWER_BYTES_MAX], false));
+    with_piece(gate.join(), &[b'x'; GUEST_ANSWER_BYTES_MAX], false, |piece| {
+        guest.receive(piece)
+    });
     assert!(matches!(guest.then, Then::Stays));
-    guest.receive(piece(first, b"x", true));
+    with_piece(gate.join(), b"x", true, |piece| guest.receive(piece));
     assert!(matches!(guest.then, Then::Moves(None)));
     assert!(matches!(
         guest.take(&plain(), &Peers::default(), None, None),
         Taken::Stopped
     ));
-    guest.outbox.released(up_to(end), |_| false);
+    release(&mut gate, &mut guest);
     assert!(!guest.may_go(), "an answer is missing");
-    guest.receive(piece(end, b"+OK\r\n", true));
+    with_piece(gate.join(), b"+OK\r\n", true, |piece| guest.receive(piece));
     assert!(!guest.may_go(), "an answer is held");
-    let end = flights.seal(Mark::default(), &mut BytesMut::new());
-    guest.outbox.released(up_to(end), |_| false);
+    release(&mut gate, &mut guest);
     assert!(guest.may_go());
     assert_eq!(guest.outbox.take_released().len(), GUEST_ANSWER_BYTES_MAX + 6);
 }

@@ -5,7 +5,7 @@
 
 use super::super::flights::Slot;
 use super::super::guest::{Guest, Taken, Then};
-use super::{Waiting, Worker, changed};
+use super::{Waiting, Worker};
 use crate::hold::Busy;
 use crate::pause::Kind;
 use bytes::Buf;
@@ -76,11 +76,9 @@ impl Worker {
 
     /// What the server says, while a script keeps it busy.
     fn poll_busy(&mut self, cx: &mut Context<'_>) -> Option<Busy> {
-        while self.busy_changed.as_mut().poll(cx).is_ready() {
-            self.busy.mark_unchanged();
-            self.busy_changed = changed(self.busy.clone());
-        }
-        self.busy.borrow().clone()
+        let busy = self.busy.get();
+        self.busy.wake_on_change(cx);
+        busy
     }
 
     /// Answers what a client that is not listed any more has to say as the busy server does, which gets nothing of it: the
@@ -104,7 +102,9 @@ impl Worker {
         }
         let owed = guest.outbox.len();
         guest.heard_at = None;
-        if was_heard && !matches!(guest.refuse(&self.plain, &busy.says), Taken::Incomplete) {
+        let has_stopped = was_heard && !matches!(guest.refuse(&self.plain, &busy.says), Taken::Incomplete);
+        self.owed += guest.outbox.len() - owed;
+        if has_stopped {
             self.serve(slot);
             return true;
         }
@@ -122,7 +122,7 @@ impl Worker {
             }
             Poll::Ready(Some(1..)) => true,
             Poll::Ready(None) => {
-                self.guests.remove(slot.key);
+                self.remove_guest(slot.key);
                 return true;
             }
             Poll::Ready(Some(0)) | Poll::Pending => is_unheard,
@@ -275,7 +275,7 @@ impl Worker {
                     Poll::Ready(Some(0)) => guest.then = Then::Ends,
                     Poll::Ready(Some(_)) => {}
                     Poll::Ready(None) => {
-                        self.guests.remove(slot.key);
+                        self.remove_guest(slot.key);
                         return;
                     }
                     Poll::Pending => return,
@@ -342,7 +342,7 @@ impl Worker {
                 Some(0) => break,
                 Some(_) => {}
                 None => {
-                    self.guests.remove(slot.key);
+                    self.remove_guest(slot.key);
                     return;
                 }
             }

@@ -3,9 +3,10 @@
 //! Promises that whoever waits for an answer on a connection that is lost is dropped, and that what all clients are owed stays
 //! below a bound.
 
-use super::super::flights::{Arrived, FlightId, OutOfStep, Slot};
+use super::super::flights::{Arrived, OutOfStep, Slot};
 use super::super::link::Link;
 use super::Worker;
+use crate::hold::BatchId;
 use crate::session::{EndReason, Mark};
 use crate::upstream::fence::{Meaning, meaning_of};
 use redoubt_env::planted;
@@ -19,7 +20,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// What came of a fence.
 struct Fence {
-    flight: FlightId,
+    flight: BatchId,
     answer: Value,
     /// What had been passed on when it was asked for.
     asked: Mark,
@@ -56,11 +57,13 @@ impl Worker {
             .flights
             .received(buffer.filled(), now, |arrived| match arrived {
                 Arrived::Reply(piece) => {
-                    if let Some(guest) = guests.get_mut(piece.slot.key).filter(|g| g.slot == piece.slot) {
+                    let slot = piece.slot();
+                    if let Some(guest) = guests.get_mut(slot.key).filter(|g| g.slot == slot) {
                         guest.receive(piece);
+                        self.owed += piece.bytes.len();
                         if guest.is_full && guest.has_room() {
                             guest.is_full = false;
-                            may_go_on.push(piece.slot);
+                            may_go_on.push(slot);
                         }
                     }
                 }
@@ -98,8 +101,7 @@ impl Worker {
             Ok(Some(point)) => {
                 self.session.pressure.written(point, fence.asked.passed);
                 let round = self.session.hold.begin_round();
-                self.flights.told_by(fence.flight, round);
-                let fenced = self.flights.fenced(fence.flight, point, now);
+                let fenced = self.flights.fenced(fence.flight, point, now, round);
                 self.session.hold.note_fence(now);
                 fenced.map_err(|e| EndReason::ServerChanged(e.to_string()))
             }
@@ -128,7 +130,7 @@ impl Worker {
 
     /// Drops whoever is owed most while all together are owed too much.
     fn bound_outboxes(&mut self) {
-        while self.total.get() > OUTBOXES_BYTES_MAX {
+        while self.owed > OUTBOXES_BYTES_MAX {
             let most = self.guests.iter().max_by_key(|(_, guest)| guest.outbox.len());
             let Some(slot) = most.map(|(_, guest)| guest.slot) else {
                 return;
@@ -141,7 +143,7 @@ impl Worker {
     /// Drops a client as it is, if it is still there.
     pub(super) fn drop_guest(&mut self, slot: Slot) {
         if self.guests.get(slot.key).is_some_and(|g| g.slot == slot) {
-            self.guests.remove(slot.key);
+            self.remove_guest(slot.key);
         }
     }
 
@@ -150,7 +152,7 @@ impl Worker {
         tracing::info!(why, "the connection that clients share is lost");
         self.flights.cut();
         self.outbound.clear();
-        self.guests.retain(|_, guest| guest.unanswered == 0);
+        self.drop_guests(|guest| guest.unanswered > 0);
         self.make_link();
     }
 

@@ -4,39 +4,52 @@
 
 use super::super::flights::Slot;
 use super::super::guest::Then;
-use super::{Worker, changed};
+use super::Worker;
 use crate::client::Arrival;
 use crate::client::connection::linger;
 use crate::client::desk::Desk;
 use crate::client::own::{Moved, Moving, serve_own};
-use crate::hold::ReadKeys;
+use crate::hold::{EarlyRelease, ReadKeys};
+use crate::session::Session;
+use redoubt_types::Offset;
 use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::AsyncWrite;
 
+/// An idle client keeps a reply buffer of at most this size, so that small replies need no allocation.
+const IDLE_BUFFER_BYTES_MAX: usize = 256;
+
+impl EarlyRelease for Session {
+    fn server_is_busy(&self) -> bool {
+        self.hold.is_busy()
+    }
+
+    fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
+        self.clean.are_clean(keys, committed)
+    }
+}
+
 impl Worker {
     /// Writes what the journal's progress releases, and asks again for a fence that was not given.
     pub(super) fn release(&mut self, cx: &mut Context<'_>) -> bool {
-        while self.horizon_changed.as_mut().poll(cx).is_ready() {
-            self.horizon.mark_unchanged();
-            self.horizon_changed = changed(self.horizon.clone());
+        if self.flights.is_holding() {
+            self.flights
+                .follow(self.horizon.get(), self.indexed.get(), self.heard.get());
         }
-        while self.heard_changed.as_mut().poll(cx).is_ready() {
-            self.heard.mark_unchanged();
-            self.heard_changed = changed(self.heard.clone());
+        let mut progress = false;
+        while let Some(slot) = self.flights.next_released() {
+            self.serve(slot);
+            progress = true;
         }
-        self.flights.heard(*self.heard.borrow());
-        let horizon = *self.horizon.borrow();
-        let slots = self.flights.release(horizon, *self.indexed.borrow());
-        while self.flights.wants_index() && self.indexed_changed.as_mut().poll(cx).is_ready() {
-            self.indexed.mark_unchanged();
-            self.indexed_changed = changed(self.indexed.clone());
-            cx.waker().wake_by_ref();
+        // A worker that holds nothing sleeps through the commits of others.
+        if self.flights.is_holding() {
+            self.horizon.wake_on_change(cx);
+            self.heard.wake_on_change(cx);
         }
-        for slot in &slots {
-            self.serve(*slot);
+        if self.flights.wants_index() {
+            self.indexed.wake_on_change(cx);
         }
         if self.flights.wants_fence() && self.flights.in_the_air() == 0 && self.link.takes_more() {
             let env = self.common.env.clone();
@@ -51,7 +64,7 @@ impl Worker {
         } else {
             self.again = None;
         }
-        !slots.is_empty()
+        progress
     }
 
     /// Looks at each client that has something to do.
@@ -78,18 +91,20 @@ impl Worker {
         };
         let waker = Waker::from(Arc::clone(&guest.signal));
         let cx = &mut Context::from_waker(&waker);
-        let (released, committed) = (self.flights.released(), self.horizon.borrow().committed());
-        guest.outbox.server_is_busy(self.session.hold.is_busy());
+        let released = self.flights.released();
         loop {
-            let is_clean = |keys: &ReadKeys| self.session.clean.are_clean(keys, committed);
-            let bytes = guest.outbox.released(released, is_clean);
+            let bytes = guest.outbox.release(&released, &*self.session);
             if bytes.is_empty() {
+                guest.outbox.shrink(IDLE_BUFFER_BYTES_MAX);
                 break;
             }
             match Pin::new(&mut guest.conn).poll_write(cx, bytes) {
-                Poll::Ready(Ok(n)) if n > 0 => guest.outbox.written(n),
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    guest.outbox.written(n);
+                    self.owed -= n;
+                }
                 Poll::Ready(_) => {
-                    self.guests.remove(slot.key);
+                    self.remove_guest(slot.key);
                     return;
                 }
                 Poll::Pending => {
@@ -123,7 +138,7 @@ impl Worker {
 
     /// Ends or moves a client: see [`Guest::may_go`](super::super::guest::Guest::may_go).
     pub(super) fn let_go(&mut self, slot: Slot) {
-        let mut guest = self.guests.remove(slot.key);
+        let mut guest = self.remove_guest(slot.key);
         let env = self.common.env.clone();
         match guest.then {
             Then::Moves(first) => {

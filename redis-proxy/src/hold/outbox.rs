@@ -1,0 +1,268 @@
+//! One client's replies, and the rule by which each may leave.
+//!
+//! ```text
+//!  client ◀─ released │ held, in pieces │ incoming ◀─ server
+//! ```
+//!
+//! Incoming bytes become held only with a [`Ticket`]. Held bytes can't be read, and become released only through a gate's
+//! [`Released`]. They leave in order, so a piece that waits keeps back everything behind it. The first piece leaves when its
+//! batch meets these [conditions](super::gate):
+//!
+//! | piece | conditions | why these are enough |
+//! |---|---|---|
+//! | any | committed, present, told | Everything that it shows is durable, and no other writer came before it. |
+//! | changes nothing | committed, present | It has caused no invalidation. |
+//! | clean read | indexed, present | No uncommitted effect has touched its keys ([`CleanReads`](super::CleanReads)). |
+//! | reveals nothing | none while the server is busy | It depends on no data ([`Expected`](super::Expected)). |
+//! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
+//!
+//! The outbox must not know RESP, a socket or a clock.
+
+use super::{Answered, ReadKeys, Released, Ticket};
+use bytes::{Buf, BufMut, BytesMut};
+use redoubt_types::limits::CLIENT_HELD_PIECES_MAX;
+use redoubt_types::{BootTime, Offset};
+use std::collections::VecDeque;
+
+/// What a reply is, as far as that decides what it waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplyKind {
+    /// What follows from its command.
+    pub answered: Answered,
+    /// It shows these keys and nothing else.
+    pub reads: Option<ReadKeys>,
+    /// It tells a caching client that a key has changed.
+    pub invalidates: Option<Invalidates>,
+}
+
+/// How sure it is that a reply is only an invalidation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Invalidates {
+    /// It is a push that only the server can send.
+    Surely,
+    /// It is a message, which a script could have made up.
+    Maybe,
+}
+
+/// What the outbox asks about a reply that may be able to leave before its batch.
+pub trait EarlyRelease {
+    /// Whether a script keeps the server busy, so that it gives no fences.
+    fn server_is_busy(&self) -> bool;
+
+    /// MUST be false if an indexed effect past `committed` may have touched one of the keys.
+    fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool;
+}
+
+/// Bytes that leave together.
+#[derive(Debug)]
+struct Piece {
+    ticket: Ticket,
+    kind: ReplyKind,
+    len: usize,
+    received: BootTime,
+}
+
+impl Piece {
+    /// The table at the top of this module.
+    fn may_leave(&self, released: &Released, early: &impl EarlyRelease) -> bool {
+        let (ticket, kind) = (self.ticket, &self.kind);
+        let is_clean = |keys| early.are_clean(keys, released.committed);
+        released.all(ticket)
+            || (!kind.answered.changes && released.unchanging(ticket))
+            || (released.clean_reads(ticket) && kind.reads.as_ref().is_some_and(is_clean))
+            || (kind.answered.reveals_nothing && early.server_is_busy())
+            || kind.invalidates == Some(Invalidates::Surely)
+    }
+}
+
+impl ReplyKind {
+    /// A kind that waits at least as long as each of the two.
+    fn merged(self, other: Self) -> Self {
+        ReplyKind {
+            answered: Answered {
+                reveals_nothing: self.answered.reveals_nothing && other.answered.reveals_nothing,
+                changes: self.answered.changes || other.answered.changes,
+            },
+            reads: None,
+            invalidates: self.invalidates.or(other.invalidates).map(|_| Invalidates::Maybe),
+        }
+    }
+}
+
+/// One client's replies. See the module.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    bytes: BytesMut,
+    released_end: usize,
+    held_end: usize,
+    /// The bytes between these two ends, oldest first.
+    held: VecDeque<Piece>,
+    /// How many of the pieces have invalidations.
+    invalidations: usize,
+    /// When [`Outbox::receive`] got the first of the incoming bytes.
+    incoming_since: Option<BootTime>,
+}
+
+impl Outbox {
+    /// An outbox that begins with the result of another one's [`Outbox::take_released`].
+    pub fn owing(bytes: BytesMut) -> Self {
+        Outbox {
+            released_end: bytes.len(),
+            held_end: bytes.len(),
+            bytes,
+            ..Outbox::default()
+        }
+    }
+
+    /// Appends incoming bytes, which count as waiting from `now` on.
+    pub fn receive(&mut self, bytes: &[u8], now: BootTime) {
+        self.bytes.extend_from_slice(bytes);
+        self.incoming_since.get_or_insert(now);
+    }
+
+    /// Room for `at_least` more incoming bytes.
+    pub fn tail(&mut self, at_least: usize) -> &mut impl BufMut {
+        self.bytes.reserve(at_least);
+        &mut self.bytes
+    }
+
+    /// The bytes that are not held yet.
+    pub fn incoming(&self) -> &[u8] {
+        &self.bytes[self.held_end..]
+    }
+
+    /// Replaces the incoming bytes from `start` on with what `rewrite` makes of them.
+    pub fn rewrite<T>(&mut self, start: usize, rewrite: impl FnOnce(&[u8], &mut BytesMut) -> T) -> T {
+        let old = &self.incoming()[start..];
+        let mut new = BytesMut::with_capacity(old.len());
+        let result = rewrite(old, &mut new);
+        self.bytes.truncate(self.held_end + start);
+        self.bytes.extend_from_slice(&new);
+        result
+    }
+
+    /// Holds the first `len` incoming bytes.
+    ///
+    /// # Panics
+    /// When there are fewer: later bytes would leave with this ticket.
+    pub fn hold(&mut self, len: usize, ticket: Ticket, kind: ReplyKind, now: BootTime) {
+        let incoming = self.incoming().len();
+        assert!(len <= incoming, "can't hold {len} of {incoming} bytes");
+        self.held_end += len;
+        let received = self.incoming_since.take().unwrap_or(now);
+        // Too many pieces would keep the server from being read.
+        let is_crowded = self.held.len() >= CLIENT_HELD_PIECES_MAX / 2;
+        match self.held.back_mut().filter(|last| last.ticket == ticket) {
+            Some(last) if last.kind == kind => last.len += len,
+            Some(last) if is_crowded => {
+                self.invalidations +=
+                    usize::from(kind.invalidates.is_some() && last.kind.invalidates.is_none());
+                last.kind = last.kind.merged(kind);
+                last.len += len;
+            }
+            _ => {
+                self.invalidations += usize::from(kind.invalidates.is_some());
+                self.held.push_back(Piece {
+                    ticket,
+                    kind,
+                    len,
+                    received,
+                });
+            }
+        }
+    }
+
+    /// Appends the proxy's own answer to a command that no server got. It waits only for the replies before it.
+    ///
+    /// # Panics
+    /// When a reply is incoming: it would leave in this answer's place.
+    pub fn refuse(&mut self, answer: &[u8]) {
+        assert_eq!(self.held_end, self.bytes.len(), "a reply is incoming");
+        self.bytes.extend_from_slice(answer);
+        self.held_end += answer.len();
+        match self.held.back_mut() {
+            Some(last) => last.len += answer.len(),
+            None => self.released_end += answer.len(),
+        }
+    }
+
+    /// Releases what may leave, and returns all bytes that may be written to the client.
+    pub fn release(&mut self, released: &Released, early: &impl EarlyRelease) -> &[u8] {
+        while let Some(piece) = self.held.front()
+            && piece.may_leave(released, early)
+        {
+            self.invalidations -= usize::from(piece.kind.invalidates.is_some());
+            self.released_end += piece.len;
+            self.held.pop_front();
+        }
+        &self.bytes[..self.released_end]
+    }
+
+    /// The client has taken the first `n` released bytes.
+    pub fn written(&mut self, n: usize) {
+        self.released_end -= n;
+        self.held_end -= n;
+        self.bytes.advance(n);
+    }
+
+    /// Frees an empty buffer that is larger than `bytes_max`.
+    pub fn shrink(&mut self, bytes_max: usize) {
+        if self.bytes.is_empty() && self.bytes.try_reclaim(bytes_max + 1) {
+            self.bytes = BytesMut::new();
+        }
+    }
+
+    /// Takes all bytes.
+    ///
+    /// # Panics
+    /// When some are not released.
+    pub fn take_released(&mut self) -> BytesMut {
+        assert_eq!(self.released_end, self.bytes.len(), "a held reply would leave");
+        std::mem::take(self).bytes
+    }
+
+    /// Whether an invalidation is held.
+    pub fn has_invalidations(&self) -> bool {
+        self.invalidations > 0
+    }
+
+    /// Whether `released` would let all invalidations leave, or the client itself keeps them back by not reading.
+    pub(super) fn would_tell(&self, released: &Released, early: &impl EarlyRelease) -> bool {
+        let mut kept = self
+            .held
+            .iter()
+            .skip_while(|piece| piece.may_leave(released, early));
+        self.released_end > 0 || kept.all(|piece| piece.kind.invalidates.is_none())
+    }
+
+    /// When the oldest bytes that wait were received.
+    pub fn held_since(&self) -> Option<BootTime> {
+        self.held
+            .front()
+            .map(|piece| piece.received)
+            .or(self.incoming_since)
+    }
+
+    /// Whether some bytes are not released.
+    pub fn has_held(&self) -> bool {
+        self.released_end < self.bytes.len()
+    }
+
+    /// The number of held pieces.
+    pub fn pieces(&self) -> usize {
+        self.held.len()
+    }
+
+    /// The number of bytes that were not written.
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Whether everything was written.
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

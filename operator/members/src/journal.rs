@@ -17,6 +17,13 @@ use std::time::Duration;
 const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
+/// These troubles of a copy end without a restart. A node reports them only as text.
+const PASSING_TROUBLES: [&str; 4] = [
+    "it has no copy yet",
+    "this node is opening its log",
+    "this node is repairing its log",
+    "this node waits for room on its disk",
+];
 
 type Listing = Result<JournalList, ClientError>;
 
@@ -71,7 +78,7 @@ impl Journal {
                 Ok(status) => {
                     report.answers.insert(address, answer(&status));
                     if let Some(description) = status.description.as_ref().filter(|d| d.confirmed) {
-                        report.has_quorum = true;
+                        report.quorums.insert(description.cluster.to_string());
                         leaders
                             .extend((!status.standings.is_empty()).then_some((description.cluster, status)));
                     }
@@ -115,6 +122,9 @@ impl Journal {
                     format!("journal {journal} is closed on {}: {why}", voter.peer),
                 );
             }
+            voter
+                .closed
+                .retain(|_, why| !PASSING_TROUBLES.contains(&why.as_str()));
         }
         Ok(Roster {
             cluster: cluster.to_string(),

@@ -5,7 +5,7 @@ use crate::outage::Outages;
 use crate::step::{Change, Request, Step, Verb};
 use crate::world::{Member, Roster, World};
 use crate::{Service, flags};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// For this long after a restart, what the journal's leader knows may describe the earlier process.
@@ -22,8 +22,8 @@ pub(crate) struct Memory {
     pub(crate) closed: Outages,
     /// What is left of [`RESTART_PAUSE`].
     pub(crate) restart_pause: Duration,
-    /// The addresses that were restarted while down, if neither they nor a quorum have answered since.
-    pub(crate) unanswered_restarts: BTreeSet<String>,
+    /// A process that was restarted while down, and how long ago. The trial ends when it or a quorum answers, or after `replace-after`.
+    pub(crate) trial: Option<(String, Duration)>,
     /// The steps that have failed, each with the number of plans for which it still waits.
     postponed: Vec<(Step, u32)>,
 }
@@ -31,21 +31,26 @@ pub(crate) struct Memory {
 impl Memory {
     /// Remembers the report's roster. If that is another cluster's, it is taken out of the report, so that no rule acts on it.
     pub(crate) fn follow(&mut self, file: Option<&MembersFile>, world: &mut World) {
-        let Some(new) = world.report.roster.take() else {
-            return;
-        };
-        let is_alone = world
-            .report
-            .clusters()
-            .all(|(_, cluster)| *cluster == new.cluster);
-        let is_ours = match &self.roster {
-            Some(old) => old.cluster == new.cluster || (is_alone && has_ended(old, &new, file, world)),
-            None => is_alone,
-        };
-        if is_ours {
-            world.report.roster = Some(self.roster.insert(new).clone());
-        } else {
-            world.report.foreign = Some(new.cluster);
+        if let Some(recovered) = self.roster.as_ref().and_then(|old| recovered(old, world)) {
+            self.roster = Some(recovered);
+        }
+        if let Some(new) = world.report.roster.take() {
+            let is_alone = world
+                .report
+                .clusters()
+                .all(|(_, cluster)| *cluster == new.cluster);
+            let is_ours = match &self.roster {
+                Some(old) => old.cluster == new.cluster || (is_alone && is_gone(old, file, world)),
+                None => is_alone,
+            };
+            if is_ours {
+                world.report.roster = Some(self.roster.insert(new).clone());
+            } else {
+                world.report.foreign = Some(new.cluster);
+            }
+        }
+        if let Some(ours) = &self.roster {
+            world.report.quorums.retain(|cluster| *cluster == ours.cluster);
         }
     }
 
@@ -53,14 +58,13 @@ impl Memory {
     pub(crate) fn observe(&mut self, file: &MembersFile, world: &World, elapsed: Duration) {
         self.down.count_down(file, world, elapsed);
         self.closed.count_closed(world, elapsed);
-        self.restart_pause = self.restart_pause.saturating_sub(elapsed);
-        self.unanswered_restarts.retain(|address| {
-            world.report.roster.is_none()
-                && world.answer(address).is_none()
-                && self
-                    .down
-                    .get(address)
-                    .is_none_or(|outage| outage.restarted_at.is_some())
+        self.restart_pause = match self.closed.notice_restarts(world) {
+            true => RESTART_PAUSE,
+            false => self.restart_pause.saturating_sub(elapsed),
+        };
+        self.trial.take_if(|(address, age)| {
+            *age += elapsed;
+            world.report.roster.is_some() || world.answer(address).is_some() || *age >= file.replace_after
         });
         self.postponed.retain_mut(|(_, plans)| {
             *plans -= 1;
@@ -73,6 +77,9 @@ impl Memory {
         match &*step.request {
             Request::Host { workload, verb, .. } => {
                 if let Some((address, _)) = flags::addresses(service, workload) {
+                    if matches!(verb, Verb::Restart { .. }) && self.down.get(address).is_some() {
+                        self.trial = Some((address.clone(), Duration::ZERO));
+                    }
                     self.down.attempt(address, verb);
                     self.closed.attempt(address, verb);
                 }
@@ -89,19 +96,11 @@ impl Memory {
     }
 
     /// Records whether a host has accepted a step.
-    pub(crate) fn outcome(&mut self, service: Service, step: &Step, is_accepted: bool) {
+    pub(crate) fn outcome(&mut self, step: &Step, is_accepted: bool) {
         self.postponed
             .retain(|(failed, _)| failed.request != step.request);
         if !is_accepted {
             self.postponed.push((step.clone(), POSTPONED_PLANS));
-        } else if let Request::Host {
-            workload,
-            verb: Verb::Restart { .. },
-            ..
-        } = &*step.request
-            && let Some((address, _)) = flags::addresses(service, workload)
-        {
-            self.unanswered_restarts.insert(address.clone());
         }
     }
 
@@ -112,14 +111,25 @@ impl Memory {
     }
 }
 
-/// Whether `new` was recovered from `old`, or nothing is left of `old`.
-///
-/// `redoubt recover` keeps the node's id, so the lost nodes still list the survivor. Only its own answer says where it belongs.
-fn has_ended(old: &Roster, new: &Roster, file: Option<&MembersFile>, world: &World) -> bool {
-    let is_recovered = |member: &Member| {
-        let mut answers = world.report.answers.values();
-        answers.any(|answer| answer.id == member.peer.id && answer.cluster.as_ref() == Some(&new.cluster))
-    };
+/// The cluster that `redoubt recover` has made of a member of `old`. That member keeps its id, so the lost nodes still list it. Only
+/// its own answer says where it belongs.
+fn recovered(old: &Roster, world: &World) -> Option<Roster> {
+    world.report.answers.values().find_map(|answer| {
+        let cluster = answer.cluster.clone().filter(|cluster| *cluster != old.cluster)?;
+        let survivor = old.members.iter().find(|member| member.peer.id == answer.id)?;
+        Some(Roster {
+            cluster,
+            members: vec![Member {
+                votes: true,
+                ..survivor.clone()
+            }],
+            unfinished: BTreeMap::new(),
+        })
+    })
+}
+
+/// Whether no voter of `old` can have data left.
+fn is_gone(old: &Roster, file: Option<&MembersFile>, world: &World) -> bool {
     let may_return = |voter: &Member| {
         world.answer(&voter.peer.address).is_none()
             && (world.hosts.values().any(|answers| !answers)
@@ -128,5 +138,5 @@ fn has_ended(old: &Roster, new: &Roster, file: Option<&MembersFile>, world: &Wor
                     .is_some_and(|process| process.container.has_data)
                 || file.is_none_or(|file| file.entry(voter).is_some_and(|listed| listed.host.is_none())))
     };
-    old.members.iter().any(is_recovered) || !old.voters().any(may_return)
+    !old.voters().any(may_return)
 }

@@ -19,7 +19,9 @@ pub(crate) struct Outage {
     pub(crate) with_quorum: Duration,
     /// The value of `lasted` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
-    host: String,
+    host: Option<String>,
+    /// See [`Outages::notice_restarts`].
+    incarnation: Option<String>,
     is_paused: bool,
 }
 
@@ -44,10 +46,16 @@ impl Outages {
             .filter_map(|listed| Some((&listed.address, world.reachable_host(listed)?)));
         let processes = world.processes.iter().map(|p| (&p.address, &p.host));
         let down = processes.chain(members).filter(|(address, _)| is_down(address));
-        self.count(world, elapsed, down.collect(), |address, outage| {
-            (world.hosts.get(&outage.host) == Some(&false) && is_down(address))
-                || (world.report.roster.is_none() && !outage.with_quorum.is_zero())
-        });
+        self.count(
+            world,
+            elapsed,
+            down.map(|(address, host)| (address, Some(host))).collect(),
+            |address, outage| {
+                (outage.host.as_ref().and_then(|host| world.hosts.get(host)) == Some(&false)
+                    && is_down(address))
+                    || (world.report.roster.is_none() && !outage.with_quorum.is_zero())
+            },
+        );
     }
 
     /// Counts `elapsed` for the journal nodes that have a closed copy.
@@ -57,10 +65,27 @@ impl Outages {
             .into_iter()
             .flat_map(|roster| roster.voters())
             .filter(|voter| !voter.closed.is_empty())
-            .filter_map(|voter| Some((&voter.peer.address, &world.process_of(voter)?.host)));
+            .map(|voter| (&voter.peer.address, None));
         self.count(world, elapsed, closed.collect(), |address, _| {
             roster.is_none_or(|roster| roster.at(address).is_some() && !roster.unfinished.is_empty())
         });
+    }
+
+    /// Counts each new incarnation as a restart, whoever has caused it. Returns whether there was one.
+    pub(crate) fn notice_restarts(&mut self, world: &World) -> bool {
+        let mut is_any = false;
+        for process in world.processes.iter().filter(|process| process.is_running()) {
+            let new = &process.container.incarnation;
+            if let Some(outage) = self.0.get_mut(&process.address)
+                && outage
+                    .incarnation
+                    .replace(new.clone())
+                    .is_some_and(|old| old != *new)
+            {
+                (outage.restarted_at, is_any) = (Some(outage.lasted), true);
+            }
+        }
+        is_any
     }
 
     /// `confirmed` maps addresses to hosts. Any other outage pauses if it `may_last`, and else ends.
@@ -68,7 +93,7 @@ impl Outages {
         &mut self,
         world: &World,
         elapsed: Duration,
-        confirmed: BTreeMap<&String, &String>,
+        confirmed: BTreeMap<&String, Option<&String>>,
         may_last: impl Fn(&str, &Outage) -> bool,
     ) {
         self.0.retain(|address, outage| {
@@ -83,7 +108,7 @@ impl Outages {
             true
         });
         for (address, host) in confirmed {
-            self.0.entry(address.clone()).or_default().host.clone_from(host);
+            self.0.entry(address.clone()).or_default().host = host.cloned();
         }
     }
 

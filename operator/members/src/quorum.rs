@@ -110,7 +110,7 @@ impl Quorum {
         let done = match (&*step.request, &self.adapter) {
             (Request::Host { host, workload, verb }, _) => {
                 let done = self.ask_host(host, token, action(host, workload, verb)).await;
-                self.memory.outcome(self.service, step, done.is_ok());
+                self.memory.outcome(step, done.is_ok());
                 done
             }
             (Request::Change(change), _) => self.change(step, change).await,

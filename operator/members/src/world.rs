@@ -41,8 +41,8 @@ pub(crate) struct Report {
     pub(crate) answers: BTreeMap<String, Answer>,
     /// Why the others did not answer, by peer address.
     pub(crate) errors: BTreeMap<String, String>,
-    /// Whether a journal node has confirmed a quorum. Only its leader gives the roster.
-    pub(crate) has_quorum: bool,
+    /// The clusters whose quorum a journal node has confirmed. Only the leader gives the roster.
+    pub(crate) quorums: BTreeSet<String>,
     pub(crate) roster: Option<Roster>,
     /// A cluster that has given its roster, but that the operator does not follow.
     pub(crate) foreign: Option<String>,
@@ -77,7 +77,7 @@ pub(crate) struct Member {
     pub(crate) votes: bool,
     /// The service's view. [`World::health`] adds the host's.
     pub(crate) health: Health,
-    /// The named journals of which this voter has no open copy, and why.
+    /// The named journals whose copy on this voter has failed, and why.
     pub(crate) closed: BTreeMap<String, String>,
 }
 
@@ -217,6 +217,10 @@ impl World {
 }
 
 impl Report {
+    pub(crate) fn has_quorum(&self) -> bool {
+        !self.quorums.is_empty()
+    }
+
     /// The address and the cluster of each answer that names one.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = (&String, &String)> {
         let answers = self.answers.iter();

@@ -42,7 +42,7 @@ impl Planner<'_> {
     /// Every host counts, listed or not: an earlier file may have put members there.
     fn sign_of_a_cluster(&self) -> Option<String> {
         let world = self.world;
-        if world.report.has_quorum {
+        if world.report.has_quorum() {
             return Some("the cluster has a quorum, but its leader does not answer this operator".to_owned());
         }
         if world.report.clusters().next().is_some() {

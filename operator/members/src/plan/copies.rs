@@ -1,45 +1,72 @@
-//! The rule for a journal node that keeps its copy of a named journal closed. Only a restart opens a copy that has failed.
+//! The rules for a journal node whose copy of a named journal has failed. Only a restart opens such a copy again.
 
 use super::processes::restart;
 use super::{Planner, take};
+use crate::outage::Outage;
 use crate::step::{Change, Plan, Request};
 use crate::world::{Member, Roster};
 
+/// A node with a failed copy.
+struct Ailing<'a> {
+    node: &'a Member,
+    outage: &'a Outage,
+    why: String,
+}
+
 impl Planner<'_> {
     pub(super) fn repair_copies(&self, roster: &Roster) -> Option<Plan> {
-        let plans = roster
-            .voters()
-            .filter_map(|voter| self.repair_copies_of(roster, voter));
-        self.first_due(plans)
+        if self.wait_for_voters(roster, None).is_some() {
+            return None;
+        }
+        // No journal may need the node: each one is either complete, or does without it already.
+        let spare = roster.voters().filter(|node| {
+            roster
+                .unfinished
+                .keys()
+                .all(|name| node.closed.contains_key(name))
+        });
+        let ailing = spare.filter_map(|node| {
+            let (journal, trouble) = node.closed.first_key_value()?;
+            let outage = self.memory.closed.get(&node.peer.address)?;
+            let why = format!("its copy of the journal {journal} has failed: {trouble}");
+            Some(Ailing { node, outage, why })
+        });
+        let ailing: Vec<_> = ailing.collect();
+        self.restart_in_turn(roster, &ailing)
+            .or_else(|| self.first_due(ailing.iter().filter_map(|one| self.update_or_remove(roster, one))))
     }
 
-    fn repair_copies_of(&self, roster: &Roster, node: &Member) -> Option<Plan> {
-        let (journal, trouble) = node.closed.first_key_value()?;
-        let outage = self.memory.closed.get(&node.peer.address)?;
-        let process = self.world.process_of(node)?;
-        // No journal may need the node: each one is either complete, or does without it already.
-        let is_needed = roster
-            .unfinished
-            .keys()
-            .any(|name| !node.closed.contains_key(name));
-        if is_needed
-            || outage.with_quorum < self.file.hung_after
-            || self.wait_for_voters(roster, None).is_some()
+    /// Operators that have seen the same restarts choose the same node, and its host restarts each incarnation only once.
+    fn restart_in_turn(&self, roster: &Roster, ailing: &[Ailing<'_>]) -> Option<Plan> {
+        let hosted = ailing
+            .iter()
+            .filter_map(|one| Some((one, self.world.process_of(one.node)?)));
+        let (Ailing { outage, why, .. }, process) = hosted.min_by_key(|(one, _)| one.outage.restarted_at)?;
+        // With fewer than three voters, each restart interrupts all journals.
+        let may_repeat = roster.voters().count() >= 3 || outage.is_restart_due(self.file.replace_after);
+        if !outage.is_restart_due(self.file.hung_after) || (outage.restarted_at.is_some() && !may_repeat) {
+            return None;
+        }
+        // If no operator has acted in time, the failed journal may be the one with the lease.
+        Some(
+            match outage.is_restart_due(self.file.hung_after.saturating_mul(2)) {
+                true => self.without_lease(restart(process, why)),
+                false => restart(process, why),
+            },
+        )
+    }
+
+    /// What is left if a restart has not helped, or no host can restart the node.
+    fn update_or_remove(&self, roster: &Roster, Ailing { node, outage, why }: &Ailing<'_>) -> Option<Plan> {
+        if !outage.has_outlasted_restart(self.file.hung_after) && outage.with_quorum < self.file.replace_after
         {
             return None;
         }
-        let why = format!("its copy of the journal {journal} is closed: {trouble}");
-        let restart = outage
-            .is_restart_due(self.file.hung_after)
-            .then(|| restart(process, &why));
         let whole = roster.voters().filter(|voter| voter.closed.is_empty());
-        if 2 * whole.count() <= roster.voters().count() {
-            // The journal that lacks a quorum may be the one with the lease.
-            return restart.map(|plan| self.without_lease(plan));
-        }
         match self.file.entry(node) {
-            Some(_) => restart,
-            None => Some(take(Request::Change(Change::Remove(node.peer.clone())), why)),
+            Some(listed) => self.update(listed, self.world.process(listed)?),
+            None => (2 * whole.count() > roster.voters().count())
+                .then(|| take(Request::Change(Change::Remove(node.peer.clone())), why)),
         }
     }
 }

@@ -38,14 +38,8 @@ impl Planner<'_> {
     /// Without a roster, a member that hangs looks like one that this operator can't reach. Another node may know of a quorum.
     /// Otherwise one restart tells the two apart: only a member that hung answers afterwards.
     fn may_be_cut_off(&self) -> bool {
-        let is_still_silent = |process: &Process| {
-            let outage = self.memory.down.get(&process.address);
-            self.memory.unanswered_restarts.contains(&process.address)
-                && !process.has_ended()
-                && outage.is_some_and(|outage| !outage.has_outlasted_restart(self.file.replace_after))
-        };
         let report = &self.world.report;
-        report.roster.is_none() && (report.has_quorum || self.staying().any(is_still_silent))
+        report.roster.is_none() && (report.has_quorum() || self.memory.trial.is_some())
     }
 
     /// A process gets new settings out of turn if the old ones may be why it does not work.
@@ -70,7 +64,7 @@ impl Planner<'_> {
         let report = &self.world.report;
         outage(process).is_some_and(|outage| outage.has_outlasted_restart(self.file.hung_after))
             && (report.roster.is_some()
-                || !(report.has_quorum || self.file.members.iter().any(is_down_with_new_settings)))
+                || !(report.has_quorum() || self.file.members.iter().any(is_down_with_new_settings)))
     }
 
     /// Updates one member. A member whose update has begun comes first, so bad settings never reach a second one.

@@ -105,6 +105,9 @@ const ROWS: &[Row] = &[
     ("the operator reaches only a follower", &[Journal], &[On(&[1, 2], Firewall)], "", "its leader does not answer this operator"),
     ("it reaches only the leader", &[Journal], &[On(&[2, 3], Firewall)], "", "b is not well"),
     ("it reaches no member", BOTH, &[On(&[1, 2, 3], Firewall), Patient, Within(999)], "restart a1", "it does not answer"),
+    ("the trial's answer is lost", BOTH, &[On(&[1, 2, 3], Firewall), Patient, Run(5), Interrupted(0)], "", "it does not answer"),
+    ("its agent falls silent", BOTH, &[On(&[1, 2, 3], Firewall), Patient, Run(6), On(&[1], SilenceAgent)], "", "h1 is silent"),
+    ("its member fails to start", BOTH, &[On(&[1, 2, 3], Firewall), Patient, Run(6), On(&[1], Corrupt)], "revive a1, revive a1", "it exited"),
     ("the next trial comes after replace-after", BOTH, &[On(&[1, 2, 3], Firewall), Within(40)], "restart a1, restart b2", "it does not answer"),
 
     ("a discard keeps failing", BOTH, &[On(&[3], Wipe), On(&[3], ReadOnly), File("a1 b2 d4")], "remove c, discard c3, +d4, discard c3", "has failed to discard it"),
@@ -119,8 +122,14 @@ const ROWS: &[Row] = &[
     ("a copy has failed while another node lags", &[Journal], &[On(&[3], FailCopy('x')), On(&[1], Lag)], "", "a copy has failed"),
     ("another journal needs its node", &[Journal], &[On(&[3], FailCopy('x')), On(&[2], FailCopy('y'))], "", "a copy has failed"),
     ("a copy never opens", &[Journal], &[On(&[3], BreakCopy('x'))], "restart c3, restart c3, restart c3", "a copy has failed"),
-    ("its node is moved", &[Journal], &[On(&[3], BreakCopy('x')), File("a1 b2 c4")], "remove c, discard c3, +c4", SETTLED),
-    ("it stays while that journal has no quorum", &[Journal], &[On(&[2, 3], BreakCopy('x')), File("a1 b2 c4"), Within(14)], "restart b2, restart c3", "a copy has failed"),
+    ("its node is moved", &[Journal], &[On(&[3], BreakCopy('x')), File("a1 b2 c4")], "restart c3, remove c, discard c3, +c4", SETTLED),
+    ("a restart opens it for the move", &[Journal], &[On(&[3], FailCopy('x')), File("a1 b2 c4")], "restart c3, +c4, remove c, discard c3", SETTLED),
+    ("no agent can restart it for the move", &[Journal], &[On(&[3], FailCopy('x')), On(&[3], SilenceAgent), File("a1 b2 c4")], "remove c, +c4", SETTLED),
+    ("new settings may open it", &[Journal], &[On(&[3], BreakCopy('x')), Setting("1"), Within(20)], "restart c3, change c3, restart c3", "a copy has failed"),
+    ("the host of one of two voters fails the restart", &[Journal], &[File("a1 b2"), Run(99), On(&[2], FailCopy('x')), On(&[2], ReadOnly), Run(6), On(&[2], Heal)], "restart b2", SETTLED),
+    ("two voters get one restart within replace-after", &[Journal], &[File("a1 b2"), Run(99), On(&[2], BreakCopy('x')), Patient], "restart b2", "a copy has failed"),
+    ("another operator's restart counts", &[Journal], &[On(&[2, 3], BreakCopy('x')), Run(5), OtherOperator(6), Within(8)], "restart c3", "has just been restarted"),
+    ("it stays while that journal has no quorum", &[Journal], &[On(&[2, 3], BreakCopy('x')), File("a1 b2 c4"), Within(45)], "restart b2, restart c3, restart b2, restart c3", "a copy has failed"),
 
     ("new settings", BOTH, &[Setting("1")], "change a1, restart a1, change b2, restart b2, change c3, restart c3", SETTLED),
     ("new settings while one lags", BOTH, &[On(&[3], Lag), Setting("1")], "", "c is not well"),
@@ -140,7 +149,9 @@ const ROWS: &[Row] = &[
     ("a recovery", &[Journal], &[On(&[1, 2], CutOff), Recovered, File("c3 d4 e5")], "+d4, +e5", SETTLED),
     ("the lost nodes return", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal)], "", "different clusters"),
     ("only they answer", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal), On(&[3], Corrupt)], "revive c3, revive c3, revive c3, revive c3", "the cluster 1, not 2"),
-    ("and the survivor's host is silent", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal), On(&[3], CutOff)], "", "the cluster 1, not 2"),
+    ("they return before the first look", &[Journal], &[Recovered, Run(1), On(&[3], Corrupt)], "revive c3, revive c3, revive c3, revive c3", "the cluster 1, not 2"),
+    ("the survivor hangs beside them", &[Journal], &[Recovered, Run(1), On(&[3], Hang)], "restart c3", "different clusters"),
+    ("the survivor's host is silent", &[Journal], &[On(&[1, 2], CutOff), Recovered, Run(1), On(&[1, 2], Heal), On(&[3], CutOff)], "", "the cluster 1, not 2"),
     ("another operator has begun anew", BOTH, &[On(&[1, 2, 3], Reinstall), File("a1 d4 e5"), OtherOperator(99)], "", SETTLED),
 ];
 
@@ -167,6 +178,21 @@ fn design_3_each_situation_has_its_steps() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn design_3_a_failed_copy_is_left_to_the_acting_operator_at_first() {
+    let mut simulation = Simulation::new(Journal, "a1 b2 c3");
+    simulation.run(99);
+    FailCopy('x').strike(&mut simulation, 3);
+    let needs_lease = (0..15).map(|_| match simulation.plan(simulation.look()) {
+        Plan::Take { step, .. } => Some(step.needs_lease()),
+        _ => None,
+    });
+    assert_eq!(
+        Vec::from_iter(needs_lease),
+        [[None; 5], [Some(true); 5], [Some(false); 5]].concat()
+    );
 }
 
 fn arrange(simulation: &mut Simulation, given: &Given) {

@@ -189,7 +189,7 @@ impl Simulation {
                 if !fails {
                     self.on_host(host, workload, verb);
                 }
-                self.memory.outcome(self.service, step, !fails);
+                self.memory.outcome(step, !fails);
             }
             Request::Bootstrap { addresses, cluster } => {
                 self.bootstrap(addresses, cluster.is_none(), requests)

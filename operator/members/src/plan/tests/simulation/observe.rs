@@ -68,7 +68,14 @@ impl Simulation {
                 cluster: disk.cluster.map(|id| id.to_string()),
                 knows: disk.knows.clone(),
             };
-            world.report.has_quorum |= has_quorum && self.voters().contains(&disk.id);
+            let is_confirmed = match disk.cluster {
+                Some(cluster) if cluster == self.cluster => has_quorum && self.voters().contains(&disk.id),
+                other => other.is_some_and(|cluster| self.roster(cluster, &self.lost_members).is_some()),
+            };
+            world
+                .report
+                .quorums
+                .extend(answer.cluster.clone().filter(|_| is_confirmed));
             world.report.answers.insert(address, answer);
         }
         world.report.roster = self

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Bytes of records read at a time.
 const READ_BYTES: u64 = 1024 * 1024;
 /// Index entries looked at at a time.
-const READ_ENTRIES: usize = 256;
+const READ_ENTRIES: usize = 1024;
 
 /// What a reader is told.
 #[derive(Debug)]

@@ -27,7 +27,7 @@ const PLACES_MAX: usize = 32;
 /// Bytes read at once at least: a place's distance and then some.
 const CHUNK_BYTES_MIN: u64 = 96 * 1024;
 /// Bytes read at once at most, unless one record is larger.
-const CHUNK_BYTES_MAX: u64 = 1024 * 1024;
+const CHUNK_BYTES_MAX: u64 = 1024 * 1024 + CHUNK_BYTES_MIN;
 
 /// The one reader of a log's files.
 pub(crate) struct Reader {
@@ -116,13 +116,15 @@ impl Reader {
             end,
             full: false,
         };
+        // One chunk spans many places. It must not outlive this read: the file may be written, or rot, afterwards.
+        let mut chunk = None;
         while out.next < out.end && !out.full {
             let index = out.next;
             let found = lock(&self.shared).find(index);
             let Some((place, place_end, generation)) = found else {
                 return out.or(ReadError::NotFound { index });
             };
-            match self.walk(place, place_end, generation, &mut out) {
+            match self.walk(place, place_end, generation, &mut chunk, &mut out) {
                 Ok(()) => {}
                 Err(Stop::Damaged) => {
                     let index = out.next;
@@ -140,12 +142,13 @@ impl Reader {
         Ok(out.records)
     }
 
-    /// Reads from `place` until its end, or `out` has enough.
+    /// Reads from `place` until its end, or `out` has enough. `chunk` is what the previous place left.
     fn walk(
         &mut self,
         mut place: Place,
         mut place_end: u64,
         generation: u64,
+        chunk: &mut Option<Chunk>,
         out: &mut Out,
     ) -> Result<(), Stop> {
         if place.is_somewhere() {
@@ -159,7 +162,9 @@ impl Reader {
             .bytes_max
             .saturating_sub(out.bytes)
             .saturating_add(CHUNK_BYTES_MIN);
-        let mut chunk = Chunk::new(file, want.min(CHUNK_BYTES_MAX));
+        chunk.take_if(|chunk| !Arc::ptr_eq(&chunk.file, &file));
+        let chunk = chunk.get_or_insert_with(|| Chunk::new(file, 0));
+        chunk.want = want.min(CHUNK_BYTES_MAX);
         let mut at = place.at;
         let end = place_end.min(out.end);
         while out.next < end {

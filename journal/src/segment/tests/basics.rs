@@ -57,6 +57,22 @@ fn records_read_back_from_memory_and_from_many_segments() {
 }
 
 #[test]
+fn a_long_read_does_not_read_the_file_again_for_each_place() {
+    let mut node = Node::new(1);
+    node.options.segment_bytes = 2 << 20;
+    let (storage, _) = node.open().unwrap();
+    fill(&storage, 1, 0, 20, 50_000);
+    let before = node.files.calls(Call::Read);
+    let records = ready(storage.read(0, 18, 1 << 20)).unwrap();
+    assert_eq!(node.files.calls(Call::Read) - before, 1);
+    assert!(
+        records
+            .into_iter()
+            .eq((0..18).map(|i| record(1, i, payload(1, i, 50_000))))
+    );
+}
+
+#[test]
 fn a_record_is_readable_before_it_is_durable() {
     let node = Node::new(1);
     let node = Node {

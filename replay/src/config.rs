@@ -127,3 +127,5 @@ pub(crate) const FOLD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) const RDB_READ_BYTES: usize = 64 * 1024;
 /// Fold: how long it may take to make a base the journal's.
 pub(crate) const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
+/// Small entries are gathered into writes of this size for a replica that is behind.
+pub(crate) const LINK_BUFFER_BYTES: usize = 64 * 1024;

@@ -2,15 +2,18 @@
 //!
 //! Promises that a PSYNC is answered only against a quorum-confirmed tail (H8), that nothing but newlines is
 //! sent while that is waited for, and that once the stream has begun not one byte of our own is added (H15).
-//! Buffers one entry; what the replica does not take is not read from the journal. What may be sent is
+//! Buffers one entry and [`LINK_BUFFER_BYTES`]; what the replica does not take is not read from the journal. What may be sent is
 //! decided by [`LinkPlan`].
 
 use super::full_sync::{FullSync, readable};
 use super::registry::address;
 use super::serve::Shared;
-use crate::config::{CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, REPLICA_SILENCE_MAX};
+use crate::config::{
+    CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES, REPLICA_SILENCE_MAX,
+};
 use crate::source::{LinkPlan, PlanError, Verdict, confirmed};
 use bytes::{BufMut, BytesMut};
+use futures_util::FutureExt;
 use redoubt_client::{ClientError, Description, TailError, TailEvent};
 use redoubt_env::net::Conn;
 use redoubt_resp::psync::{
@@ -23,7 +26,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, split};
 
 /// Why a link ended other than by its plan.
 #[derive(Debug, thiserror::Error)]
@@ -301,7 +304,18 @@ async fn stream(
             full.send(&replica.shared.env, &mut writer).await?;
             replica.takes_base.store(false, Ordering::Relaxed);
         }
-        feed(replica, plan, &mut writer).await
+        let mut buffered = BufWriter::with_capacity(LINK_BUFFER_BYTES, &mut writer);
+        let fed = feed(replica, plan, &mut buffered).await;
+        if fed.is_err() {
+            // The buffered bytes are verified, so the replica may have them. It must not hide or hold back the error.
+            let _unsent = replica.shared.env.timeout(CLOSE_DEADLINE, buffered.flush()).await;
+        }
+        let next = fed?;
+        buffered.flush().await?;
+        match next {
+            Some(next) => Ok::<_, LinkError>(next),
+            None => pending().await,
+        }
     };
     let next = tokio::select! {
         biased;
@@ -337,19 +351,26 @@ async fn drain(shared: &Shared, reader: &mut (impl AsyncRead + Unpin)) {
     let _late = shared.env.timeout(CLOSE_DEADLINE, closed).await;
 }
 
-/// Passes on what the plan lets through; returns the step that ended the link's replid.
+/// Passes on what the plan lets through; returns the step that ended the link's replid, or `None` at the end of a span.
+/// It flushes `writer` before it waits for the journal, so only entries that are ready together share a write.
 async fn feed(
     replica: &Replica,
     mut plan: LinkPlan,
     writer: &mut (impl AsyncWrite + Unpin),
-) -> Result<LineageStep, LinkError> {
+) -> Result<Option<LineageStep>, LinkError> {
     if plan.verdict()? == Verdict::Rest {
-        return pending().await;
+        return Ok(None);
     }
     let mut tailer = replica.shared.client.tail(plan.position(), true);
     let mut steps_known = 0;
     loop {
-        let event = tailer.next().await?;
+        let event = match tailer.next().now_or_never() {
+            Some(event) => event?,
+            None => {
+                writer.flush().await?;
+                tailer.next().await?
+            }
+        };
         // The lineage first: a promotion may have come between the answer and the tail's start, and an entry
         // must not be looked at before the link knows where its replid ends.
         let mut verdict = plan.verdict()?;
@@ -374,8 +395,8 @@ async fn feed(
         }
         match verdict {
             Verdict::GoOn => {}
-            Verdict::Ended(next) => return Ok(next),
-            Verdict::Rest => return pending().await,
+            Verdict::Ended(next) => return Ok(Some(next)),
+            Verdict::Rest => return Ok(None),
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Wanted {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pipeline: u16,
     /// Rounds. The table shows the median.
-    #[arg(long, default_value = "3")]
+    #[arg(long, default_value = "1")]
     rounds: NonZeroUsize,
 }
 

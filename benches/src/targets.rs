@@ -45,8 +45,8 @@ pub(crate) struct Wanted {
     /// Rounds of each load on each system. The tables show the median.
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
-    /// Length of a round.
-    #[arg(long, default_value = "0.8", value_parser = seconds)]
+    /// Length of a round. Rounds with 1,000 pipelining clients take two to five times as long.
+    #[arg(long, default_value = "0.6", value_parser = seconds)]
     seconds: Duration,
     /// Only the rows with these operations.
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -66,10 +66,16 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    fn spell(&self) -> Spell {
+    fn spell(&self, load: Load) -> Spell {
+        // With 16,000 requests in flight, replies come in waves that can be a second apart. A round must span several.
+        let stretch = match (load.clients * load.pipeline, load.bytes) {
+            (..=1000, _) => 1,
+            (_, SMALL_BYTES) => 2,
+            _ => 5,
+        };
         Spell {
-            warm_up: WARM_UP,
-            measured: self.seconds,
+            warm_up: WARM_UP * stretch,
+            measured: self.seconds * stretch,
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(),
             if system.kind == Kind::Stock {
                 appends.push(drive(&mut bare, &payload, 1, |_, passed| passed >= wanted.seconds).await);
             }
-            measure(system, load, wanted.spell()).await
+            measure(system, load, wanted.spell(load)).await
         };
         let runs = lineup.medians(load, round, |run| ms(&run.sets, 0.5)).await?;
         let append = median(appends, |ran| ran.p50_ms).p50_ms;
@@ -52,7 +52,7 @@ pub(super) async fn clean_reads(wanted: &Wanted, goals: &mut Goals) -> Result<()
     let mut table = markdown(["load", "twemproxy", "Redoubt"]);
     let p99 = |run: &Run| ms(&run.gets, 0.99);
     for load in wanted.loads(Part::Clean) {
-        let round = async |system: &mut System| measure(system, load, wanted.spell()).await;
+        let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;
         let runs = lineup.medians(load, round, p99).await?;
         let [twemproxy, redoubt] = kinds.map(|kind| &runs[&kind]);
         let cell = |run: &Run| format!("{:.3} / {:.3}", ms(&run.gets, 0.5), p99(run));

@@ -29,7 +29,7 @@ pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String
         "full at operations/s",
     ]);
     for load in wanted.loads(Part::Threads) {
-        let round = async |system: &mut System| measure(system, load, wanted.spell()).await;
+        let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;
         let runs = lineup.medians(load, round, Run::per_second).await?;
         let (plain, redoubt, name) = (&runs[&Kind::Stock], &runs[&Kind::Shared], load.name());
         for (system, run) in [("plain Redis", plain), ("Redoubt", redoubt)] {

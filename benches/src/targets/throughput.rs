@@ -35,7 +35,7 @@ pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), Stri
     let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
     let (mut costs, mut appends) = (costs_table(), appends_table());
     for load in wanted.loads(Part::Throughput) {
-        let round = async |system: &mut System| count_appends(system, load, wanted.spell()).await;
+        let round = async |system: &mut System| count_appends(system, load, wanted.spell(load)).await;
         let runs = lineup.medians(load, round, |(run, _)| run.per_second()).await?;
         let multiple = rates.add(load, &runs, |(run, _)| run.per_second());
         let (run, sets_per_append) = &runs[&Kind::Shared];
@@ -86,12 +86,7 @@ pub(super) async fn large(wanted: &Wanted, goals: &mut Goals) -> Result<(), Stri
     let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
     let mut costs = costs_table();
     for load in wanted.loads(Part::Large) {
-        // A deep pipeline of large values takes a while to return its first replies.
-        let spell = Spell {
-            warm_up: Duration::from_millis(400),
-            ..wanted.spell()
-        };
-        let round = async |system: &mut System| measure(system, load, spell).await;
+        let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;
         let runs = lineup.medians(load, round, Run::per_second).await?;
         let multiple = rates.add(load, &runs, Run::per_second);
         costs.add_row(costs_row(load, &runs[&Kind::Shared]));

@@ -281,14 +281,12 @@ impl Node {
             let Ok(Some(raft)) = raft.wait_for(Option::is_some).await.map(|r| r.clone()) else {
                 return std::future::pending().await;
             };
-            let mut metrics = raft.metrics();
-            loop {
-                if let Err(fatal) = &metrics.borrow_watched().running_state {
-                    return NodeError::Raft(fatal.to_string());
-                }
-                if metrics.changed().await.is_err() {
-                    return NodeError::Raft("its metrics ended".into());
-                }
+            // These end with Raft's core. The full metrics would wake this task several times for each entry.
+            let mut roles = raft.server_metrics();
+            while roles.changed().await.is_ok() {}
+            match &raft.metrics().borrow_watched().running_state {
+                Err(fatal) => NodeError::Raft(fatal.to_string()),
+                Ok(()) => NodeError::Raft("its metrics ended".into()),
             }
         };
         tokio::select! {

@@ -258,9 +258,7 @@ impl Storage {
     /// batch, or with the mark that is written when the log goes idle. So a restart may find an older one,
     /// never a newer one (H8).
     pub fn save_committed(&self, committed: LogId) {
-        self.handle.core.submit(Op::Committed {
-            end: committed.index + 1,
-        });
+        self.handle.core.submit_committed(committed.index + 1);
         self.work();
     }
 

@@ -155,7 +155,6 @@ async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
             drop(states.changed().await);
         }
     };
-    // Tasks of their own: this one is woken by every entry of `default`.
     let (beating, leading) = (host.clone(), host.clone());
     let _beats = host.env.spawn(async move { beats::run(&beating).await });
     let _members = host

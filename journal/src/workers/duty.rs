@@ -71,6 +71,17 @@ impl Duty {
         self.0.wake_within(delay);
     }
 
+    /// Runs the step again after its current run, which needs no alarm. If it is not running, runs it after `delay` at the latest.
+    pub(crate) fn wake_lazily(&self, delay: Duration) {
+        let mut schedule = lock(&self.0.schedule);
+        if schedule.has_thread {
+            schedule.is_woken = true;
+        } else {
+            drop(schedule);
+            self.0.wake_within(delay);
+        }
+    }
+
     /// Whether it neither runs nor has an alarm.
     #[cfg(test)]
     pub(crate) fn is_asleep(&self) -> bool {

@@ -216,6 +216,13 @@ impl Core {
         self.fail_if_closed();
     }
 
+    /// Queues the committed end without waking the writer. Nothing states it before the next batch or mark anyway.
+    pub(crate) fn submit_committed(&self, end: u64) {
+        lock(&self.queue).ops.push_back(Op::Committed { end });
+        self.duties.write.wake_lazily(self.options.idle_after);
+        self.fail_if_closed();
+    }
+
     /// Answers what comes after the end. The end is noted before the queue is looked through a last time: whatever was put
     /// in after that look finds it noted.
     fn fail_if_closed(&self) {
@@ -273,9 +280,14 @@ impl Core {
 
     /// Works off what is queued, one batch of it at most; returns the number of operations.
     pub(crate) fn turn(&self) -> usize {
+        self.turn_counting(|_| true)
+    }
+
+    /// Like [`Core::turn`], but returns only the number of operations that `counts` accepts.
+    fn turn_counting(&self, counts: impl Fn(&Op) -> bool) -> usize {
         let mut io = lock(&self.io);
         let ops = self.take_batch();
-        let count = ops.len();
+        let count = ops.iter().filter(|op| counts(op)).count();
         let answers = turn::work_off(self, &mut io, ops);
         // Answered without the lock: whoever is answered may submit again.
         drop(io);

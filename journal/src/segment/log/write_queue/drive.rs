@@ -3,7 +3,7 @@
 //! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no alarm. Any other log gives
 //! its thread back at once, and the timer wakes it for its mark and its witness.
 
-use super::Core;
+use super::{Core, Op};
 use crate::segment::mutex::lock;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
@@ -88,11 +88,14 @@ impl Driver {
     fn work(&mut self) -> Option<Duration> {
         let core = self.core.clone();
         while !core.has_ended() {
-            if core.turn() > 0 {
+            // A committed end may have waited in the queue, and must not put the mark off again.
+            if core.turn_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
                 self.last_operation = self.env.now();
                 self.unswept_since.get_or_insert(self.last_operation);
             } else if self.until_quiet().is_zero() {
                 core.idle();
+                // A commit that arrived meanwhile must not cause a second mark at once.
+                self.last_operation = self.env.now();
             }
             core.testify(TESTIFY_EVERY);
             let next_sweep = self.sweep_if_due();

@@ -20,6 +20,7 @@ mod network;
 mod node;
 mod open;
 mod outlook;
+mod pace;
 mod pages;
 mod peers;
 mod proposal;

@@ -5,6 +5,8 @@ use super::checkpoint::Checkpoint;
 use super::coalesce::coalesced;
 use super::condition::{Condition, Conditions};
 use super::legs::in_legs;
+use super::machine::Progress;
+use super::pace::{PAUSE, Pace};
 use super::peers::Peers;
 use super::types::{
     LogId, Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire,
@@ -30,6 +32,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 use tonic::transport::Channel;
 
 /// Makes connections to peers.
@@ -44,6 +47,7 @@ pub(super) struct Network {
     pub(super) peers: Peers,
     /// Named journals share their connections (`legs.rs`).
     pub(super) is_named: bool,
+    pub(super) progress: watch::Receiver<Progress>,
 }
 
 /// The connection to one peer.
@@ -65,6 +69,7 @@ pub(super) struct Connection {
     pauses: bool,
     conditions: Conditions,
     life: u64,
+    progress: watch::Receiver<Progress>,
 }
 
 /// How long a peer may take to take a stream of entries. More than a heartbeat: the first batch may be large,
@@ -101,6 +106,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             pauses: true,
             conditions: self.conditions.clone(),
             life: self.life,
+            progress: self.progress.clone(),
         }
     }
 
@@ -349,8 +355,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let failures = Arc::clone(&self.failures);
             failures.fetch_add(1, Ordering::Relaxed);
             let (envelope, life) = (self.envelope.clone(), self.life);
-            let requests =
-                coalesced(self.env.clone(), input).map(move |rpc| append_to_wire(&envelope, life, &rpc));
+            // A named journal's followers stand for election by rank. If the first one lagged, it would lose and delay the next.
+            let pause = if self.is_named { Duration::ZERO } else { PAUSE };
+            let (mut pace, progress) = (Pace::default(), self.progress.clone());
+            let requests = pace
+                .apply(self.env.clone(), pause, coalesced(self.env.clone(), input))
+                .map(move |rpc| append_to_wire(&envelope, life, &rpc));
             let answers = if self.is_named {
                 let (addresses, target, listed) = (self.addresses.clone(), self.target, self.address.clone());
                 let address = move || addresses.book().of(target, &listed);
@@ -369,6 +379,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     if result.is_ok() {
                         conditions.board().note(target, condition, env.now());
                         failures.store(0, Ordering::Relaxed);
+                    }
+                    if let Ok(Ok(Some(matched))) = result {
+                        pace.answered(matched, progress.borrow().applied_end);
                     }
                     result
                 }

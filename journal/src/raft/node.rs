@@ -402,6 +402,7 @@ impl Node {
             life: self.life,
             peers: self.peers.clone(),
             is_named: self.named.is_some(),
+            progress: self.progress(),
         };
         let unfinished = Unfinished(&self.start_cut);
         let store = LogStore::new(self.storage.clone(), &self.recovered, self.machine.clone());

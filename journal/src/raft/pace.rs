@@ -1,0 +1,107 @@
+//! Sends fewer, larger requests to a follower that the quorum does not need.
+//!
+//! A request costs a follower the same wake-ups and the same sync, whether it has one entry or ten. A follower is *surplus* if its
+//! latest answer came after those entries were committed. Its stream then rests for [`PAUSE`] after each request, and openraft puts all
+//! entries of that time into the next one:
+//!
+//! ```text
+//! needed    1  2  3  4  5  6  7  (hangs)
+//! surplus   1           2-5         6-8  9  10     its answer commits 8, so it is needed from then on
+//! ```
+//!
+//! - The followers whose answers made the latest commit are not surplus. So a quorum always gets each entry at once.
+//! - If one of that quorum fails or slows down, the surplus follower gets the entry after one pause at most.
+//! - A follower that catches up gets no pause. Entries that are more than a pause apart never wait.
+//!
+//! This module only delays requests, as a network could. It has no part in what counts as committed.
+
+#[cfg(test)]
+mod tests;
+
+use super::types::{LogId, TypeConfig};
+use futures_util::stream::{Stream, StreamExt, unfold};
+use openraft::raft::AppendEntriesRequest;
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Several appends on a fast disk. Readers of a surplus follower see a commit this much later.
+pub(super) const PAUSE: Duration = Duration::from_millis(4);
+
+type Request = AppendEntriesRequest<TypeConfig>;
+
+/// Decides from the answers on one stream whether its follower is surplus.
+#[derive(Default)]
+pub(super) struct Pace {
+    matched: Option<LogId>,
+    is_surplus: watch::Sender<bool>,
+}
+
+impl Pace {
+    /// Notes that the follower has the log up to `matched`. The entries before `committed_end` were committed without this answer.
+    pub(super) fn answered(&mut self, matched: LogId, committed_end: u64) {
+        // The answer to a request without entries repeats the previous one.
+        if self.matched.replace(matched) != Some(matched) {
+            let is_surplus = matched.index < committed_end;
+            self.is_surplus
+                .send_if_modified(|was| std::mem::replace(was, is_surplus) != is_surplus);
+        }
+    }
+
+    /// Yields `requests`, with a `pause` between them while the follower is surplus.
+    pub(super) fn apply<S>(
+        &self,
+        env: Env,
+        pause: Duration,
+        requests: S,
+    ) -> impl Stream<Item = Request> + use<S>
+    where
+        S: Stream<Item = Request>,
+    {
+        let paced = Paced {
+            env,
+            pause,
+            requests: Box::pin(requests),
+            is_surplus: self.is_surplus.subscribe(),
+            pause_end: BootTime::default(),
+        };
+        unfold(paced, Paced::next).fuse()
+    }
+}
+
+struct Paced<S> {
+    env: Env,
+    pause: Duration,
+    requests: Pin<Box<S>>,
+    is_surplus: watch::Receiver<bool>,
+    pause_end: BootTime,
+}
+
+impl<S: Stream<Item = Request>> Paced<S> {
+    async fn next(mut self) -> Option<(Request, Self)> {
+        let request = loop {
+            let rest = self.pause_end.since(self.env.now());
+            if *self.is_surplus.borrow_and_update() && !rest.is_zero() {
+                let is_needed = self.is_surplus.wait_for(|is_surplus| !is_surplus);
+                drop(self.env.timeout(rest, is_needed).await);
+            }
+            tokio::select! {
+                biased; // a late answer already holds the next request back
+                Ok(()) = self.is_surplus.changed() => {}
+                request = self.requests.next() => break request?,
+            }
+        };
+        if brings_up_to_date(&request) {
+            self.pause_end = self.env.now().plus(self.pause);
+        }
+        Some((request, self))
+    }
+}
+
+/// Whether `request` has entries, and leaves no committed one for a later request.
+fn brings_up_to_date(request: &Request) -> bool {
+    let last = request.entries.last();
+    last.is_some_and(|last| Some(last.log_id) >= request.leader_commit)
+}

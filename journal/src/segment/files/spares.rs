@@ -95,6 +95,7 @@ struct State {
     was_full: bool,
     /// What is left of the segment that is written to, bytes.
     active_left: u64,
+    has_large_batches: bool,
     next_base: NextBase,
     /// There is a spare for the next beginning.
     for_beginning: bool,
@@ -251,6 +252,13 @@ impl Space {
         }
         state.active_left = left;
         self.tell(&mut state);
+    }
+
+    /// Spares are not filled with zeros while the writer's batches are large.
+    pub(crate) fn batches_are_large(&self, are_large: bool) {
+        if std::mem::replace(&mut lock(&self.state).has_large_batches, are_large) && !are_large {
+            self.provider.wake();
+        }
     }
 
     /// Has the disk set aside all that a segment needs.

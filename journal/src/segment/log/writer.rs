@@ -104,6 +104,8 @@ pub(crate) struct Writer {
     /// No record stands behind the newest mark.
     marked: bool,
     batches_since_mark: u64,
+    /// A moving average over about eight batches.
+    usual_batch_bytes: u64,
 }
 
 impl Writer {
@@ -148,6 +150,7 @@ impl Writer {
             committed_stated: reached.committed_end,
             marked: false,
             batches_since_mark: 0,
+            usual_batch_bytes: 0,
         };
         writer.allot();
         Ok(writer)
@@ -248,10 +251,13 @@ impl Writer {
         self.batch
             .write_to(&*self.active.file, at)
             .map_err(Failure::new("write", &self.path))?;
+        // The sync of a large batch costs more than that of the file's new length does, and filling ahead
+        // would only double what is written.
+        let large = u64::from(self.options.zero_ahead_bytes / LARGE_PART);
+        self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
+        self.space.batches_are_large(self.usual_batch_bytes >= large);
         if end > self.active.file_bytes {
-            // The sync of a large batch costs more than that of the file's new length does, and filling ahead
-            // would only double what is written.
-            if bytes < u64::from(self.options.zero_ahead_bytes / LARGE_PART) {
+            if bytes.max(self.usual_batch_bytes) < large {
                 self.fill(end)?;
             } else {
                 self.active.file_bytes = end;

@@ -66,6 +66,49 @@ fn background_work_sleeps_until_an_event_makes_it_due() {
 }
 
 #[test]
+fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
+    let node = with_workers(1);
+    let (storage, _) = node.open().unwrap();
+    let committed_on_disk = || {
+        let copy = Node::new(2);
+        redoubt_env::files::Files::create_dir(&copy.files, Path::new(DIR)).unwrap();
+        for path in node.files.paths() {
+            copy.files.put(&path, &node.files.contents(&path)?);
+        }
+        copy.open().ok()?.1.committed
+    };
+    (0..3).for_each(|index| append_all(&storage, index..index + 1));
+    // The first finds the writer waiting for the next append, and the second finds it without a thread.
+    for index in [1, 2] {
+        let id = storage.log_id_at(index).unwrap();
+        storage.save_committed(id);
+        until("a mark states it", || committed_on_disk() == Some(id));
+    }
+}
+
+#[test]
+fn the_next_spare_is_filled_only_while_batches_are_small() {
+    const SEGMENT: usize = 128 * 1024;
+    let mut node = with_workers(1);
+    node.options.segment_bytes = SEGMENT as u32;
+    let (storage, _) = node.open().unwrap();
+    let has_filled_spare = || {
+        let spares = node.paths("spare-0");
+        spares.iter().any(|path| node.bytes(path).len() == SEGMENT)
+    };
+    let large = Answer::default();
+    storage.append(vec![record(1, 0, payload(1, 0, 70_000))], large.done());
+    until("it is written", || large.is_ok());
+    until("the provider sleeps", || {
+        storage.core().duties.provide.is_asleep()
+    });
+    assert!(!has_filled_spare());
+
+    (1..40).for_each(|index| append_all(&storage, index..index + 1));
+    until("the next spare is filled", has_filled_spare);
+}
+
+#[test]
 fn a_log_whose_sync_hangs_holds_up_no_other_and_a_dropped_one_is_freed() {
     let nodes: Vec<_> = (0..9).map(with_workers).collect();
     let storages: Vec<_> = nodes.iter().map(|node| node.open().unwrap().0).collect();

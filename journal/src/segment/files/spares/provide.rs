@@ -167,8 +167,8 @@ impl Space {
         let (number, filled) = {
             let state = lock(&self.state);
             let next = state.spares.iter().max_by_key(|(_, filled)| **filled);
-            let Some((&number, &filled)) = next.filter(|_| state.active_left <= self.segment_bytes / 2)
-            else {
+            let is_due = state.active_left <= self.segment_bytes / 2 && !state.has_large_batches;
+            let Some((&number, &filled)) = next.filter(|_| is_due) else {
                 return Ok(false);
             };
             (number, filled)

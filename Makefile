@@ -10,6 +10,8 @@ NIGHTLY_CASES ?= 100000
 FUZZ_SECONDS ?= 60
 # How many random commands `make compare` sends.
 COMPARE_COMMANDS ?= 1000000
+# How many threads the tests' proxies spread their clients over.
+PROXY_THREADS ?= 2
 # How many outages of each kind `make outages` makes, and how many rounds `make hosts`.
 OUTAGE_ROUNDS ?= 50
 HOSTS_ROUNDS ?= 200
@@ -52,6 +54,8 @@ PLANTED := --features redoubt-journal/planted-bugs,redoubt-client/planted-bugs,r
 
 .DEFAULT_GOAL := help
 .PHONY: help up down test nightly lint bench bench-append bench-connections bench-open bench-bases fuzz clean servers networks twemproxy cxx versions clients debian schemas packages nextest ruff compare hunt outages hosts client-mode folds adoption journals bench-journals
+
+test compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 
 help:
 	@echo 'make up     build, and run a whole cluster on this machine (Ctrl-C stops it; the data stays in $(DIR); PORT_BASE=N for other ports)'

@@ -3,8 +3,8 @@
 //! Decides nothing but where in the answer a command's properties stand, and how one is found by a name that comes in any
 //! case, with or without a subcommand. Must not know what the properties are asked for.
 
+use fnv::FnvHashMap;
 use redoubt_resp::reply::Value;
-use std::collections::BTreeMap;
 
 /// Bytes of a name, its subcommand included, that are looked up at most. Every server's own are shorter.
 const NAME_BYTES_MAX: usize = 64;
@@ -68,12 +68,13 @@ impl<'a> Command<'a> {
 /// Something about commands, by their names.
 #[derive(Clone, Debug)]
 pub(crate) struct ByName<T> {
-    entries: BTreeMap<Box<[u8]>, T>,
+    /// Clients only look names up, so they cannot make entries collide.
+    entries: FnvHashMap<Box<[u8]>, T>,
 }
 
 impl<T> Default for ByName<T> {
     fn default() -> Self {
-        let entries = BTreeMap::new();
+        let entries = FnvHashMap::default();
         ByName { entries }
     }
 }

@@ -10,7 +10,8 @@ use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
 use redoubt_types::limits::{
-    LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, OTHER_OPEN_FILES, RELEASE_DEADLINE, UNCOMMITTED_BYTES_MAX,
+    LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, OTHER_OPEN_FILES, RELEASE_DEADLINE, SPARES_MAX,
+    UNCOMMITTED_BYTES_MAX,
 };
 use redoubt_types::{JournalName, ParseIdError};
 use std::fmt;
@@ -22,6 +23,10 @@ use std::time::Duration;
 
 /// Connections at most to the port of --stale-reads, where files allow them.
 const STALE_READERS_MAX: usize = 4096;
+/// Threads by default at most. They can saturate a master, and their server connections fit beside the default of --clients-max.
+const DEFAULT_THREADS_MAX: usize = 8;
+/// Open files of a further thread: its runtime's, and for each version of RESP a shared connection and its spares.
+const THREAD_FILES: usize = 4 + 2 * (1 + SPARES_MAX);
 
 /// A RESP endpoint in front of one redis-server: every reply waits until the journal has committed what it
 /// depends on.
@@ -187,6 +192,14 @@ pub struct Config {
     /// connection to the server. The proxy lowers it to fit the limit of open files (`ulimit -Hn`).
     #[arg(long, default_value_t = 9_900)]
     pub clients_max: usize,
+
+    /// Threads that serve clients. The default is the number of cores, up to 8.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub threads: Option<u32>,
+
+    /// How many clients a thread gets before the next thread is used. When all have this many, new clients are spread evenly.
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
+    pub clients_per_thread: u32,
 
     /// Maximum new connections per second from one host, on each port.
     #[arg(long, value_name = "N", default_value_t = CLIENT_CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
@@ -374,13 +387,29 @@ impl Config {
         scaled(LEASE_RENEW_EVERY, self.lease())
     }
 
+    /// How many threads serve clients. It starts none that could never get a client.
+    pub fn threads(&self) -> usize {
+        let cores = || std::thread::available_parallelism().map_or(1, usize::from);
+        let wanted = self
+            .threads
+            .map_or_else(|| cores().min(DEFAULT_THREADS_MAX), |n| n as usize);
+        wanted
+            .min(self.clients_max.div_ceil(self.clients_per_thread as usize))
+            .max(1)
+    }
+
+    /// The open files that clients may not use.
+    fn other_files(&self) -> u64 {
+        OTHER_OPEN_FILES + ((self.threads() - 1) * THREAD_FILES) as u64
+    }
+
     /// How many of `clients_max` clients a process can serve that may open so many files (`None`: any number). One that can't be
     /// served is told so at once; without this it would wait for a connection to the server up to the deadline.
     pub fn clients_that_fit(&self, files: Option<u64>) -> usize {
         let Some(files) = files else {
             return self.clients_max;
         };
-        let files = files.saturating_sub(OTHER_OPEN_FILES);
+        let files = files.saturating_sub(self.other_files());
         // Of those who share, half may need a connection of their own at a time.
         let fit = if self.shared_upstream {
             files / 3 * 2
@@ -395,7 +424,7 @@ impl Config {
     pub fn own_that_fit(&self, files: Option<u64>) -> usize {
         let left = files.map(|files| {
             files
-                .saturating_sub(OTHER_OPEN_FILES)
+                .saturating_sub(self.other_files())
                 .saturating_sub(self.clients_that_fit(Some(files)) as u64)
         });
         left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
@@ -464,8 +493,13 @@ mod tests {
             let args = ["redoubt-proxy", "--endpoints", "a:1"].into_iter();
             Config::try_parse_from(args.chain(line.split_whitespace())).unwrap()
         };
-        let own = config("--clients-max 1000 --shared-upstream false");
-        let shared = config("--clients-max 1000");
+        let own = config("--threads 1 --clients-max 1000 --shared-upstream false");
+        let shared = config("--threads 1 --clients-max 1000");
+        let threaded = config("--threads 3 --clients-max 1000 --shared-upstream false");
+        assert_eq!(
+            threaded.clients_that_fit(Some(2000 + OTHER_OPEN_FILES)),
+            1000 - THREAD_FILES
+        );
         for (files, of_own, of_shared) in [
             (None, 1000, 1000),
             (Some(2000 + OTHER_OPEN_FILES), 1000, 1000),

@@ -98,6 +98,8 @@ async fn run_until(
     stop: BoxFuture<'static, ()>,
     reloads: Reloads,
 ) -> Result<(), Error> {
+    let env = env.with_threads("clients", config.threads()).await;
+    let env = env.map_err(|e| Error::Config(format!("--threads: a thread can't be started: {e}")))?;
     let (tls, upstream_net) = (
         config.tls(&env).map_err(Error::Config)?,
         config.upstream_net(&env).map_err(Error::Config)?,
@@ -131,6 +133,7 @@ async fn run_until(
         upstream = upstream.address(),
         user = upstream.own_user(),
         replay = config.replay,
+        threads = env.threads(),
         "in front of its server"
     );
     let port = address

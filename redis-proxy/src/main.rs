@@ -16,7 +16,7 @@ fn main() -> ExitCode {
         Ok(files) => fit(&mut config, files),
         Err(error) => tracing::warn!(%error, "the limit of open files can't be raised"),
     }
-    // One thread: on the machines that a cell shares with its server, a second one costs more than it brings.
+    // `run` starts the other threads, each with a runtime of its own.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

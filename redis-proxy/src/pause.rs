@@ -152,6 +152,12 @@ impl Pause {
     }
 }
 
+/// Waits until no thread acts on what was paused before, and the server has read what they sent.
+pub(crate) async fn spread(session: Arc<Session>, env: Env) {
+    env.sleep_on_all_threads(Duration::ZERO).await;
+    session.next_fence().await;
+}
+
 /// Asks the session's server which commands may write, unless somebody does.
 fn learn(session: &Arc<Session>, env: &Env) {
     session.pause.learning.get_or_init(|| {

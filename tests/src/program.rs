@@ -22,7 +22,7 @@ pub fn binary(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// Plants `bugs` in what `command` starts, beside those of the test's own environment, and has it log.
+/// Plants `bugs` in what `command` starts, beside those of the test's own environment, has it log, and sets a proxy's threads.
 pub(crate) fn plant(command: &mut Command, bugs: &str) {
     let own = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
     let all: Vec<&str> = [own.as_str(), bugs]
@@ -32,6 +32,12 @@ pub(crate) fn plant(command: &mut Command, bugs: &str) {
     command
         .env("REDOUBT_PLANTED_BUGS", all.join(","))
         .env("RUST_LOG", "info,openraft=error");
+    if let Ok(threads) = std::env::var("PROXY_THREADS") {
+        // A test has few clients, which would otherwise all get the first thread.
+        command
+            .env("REDOUBT_PROXY_THREADS", threads)
+            .env("REDOUBT_PROXY_CLIENTS_PER_THREAD", "1");
+    }
 }
 
 /// Runs `redoubt` with these arguments; returns exit code, output and errors.

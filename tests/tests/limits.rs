@@ -137,7 +137,7 @@ async fn a_replays_ports_fill_separately_and_keep_room_for_its_own_server() {
 #[tokio::test]
 async fn a_proxys_ports_limit_connections_and_sizes() {
     let (sentinel, stale) = (free_address(), free_address());
-    let flags = format!("--sentinel {sentinel} --stale-reads {stale} --clients-max 3");
+    let flags = format!("--sentinel {sentinel} --stale-reads {stale} --clients-max 3 --threads 1");
     let proxy = Service::start("redoubt-proxy", &flags).await;
     let _clients = open(GREEDY, &proxy.listen, 3).await;
     assert_eq!(reply(GREEDY, &proxy.listen, "").await, FULL);

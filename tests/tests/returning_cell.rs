@@ -1,6 +1,7 @@
-//! A former master's writes that the journal never had are saved before the server is fed again.
+//! A former master is fed again, after its writes that the journal never had are saved.
 
 use redoubt_tests::{DevCluster, Options, Server, connect, eventually, stock, wait_equal};
+use rustix::process::Signal;
 use std::future::ready;
 use std::time::Duration;
 
@@ -57,4 +58,43 @@ async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fai
     let saved = Server::start_program(&valkey, &["--dir", dir, "--dbfilename", name]).await;
     let both = run(saved.port, "EXISTS acknowledged unacknowledged").await;
     assert_eq!(both, redis::Value::Int(2));
+}
+
+#[tokio::test]
+async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
+    let cluster = DevCluster::start(Options {
+        cells: 2,
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    run(cluster.port("proxy-1"), "SET acknowledged 1").await;
+    let journal = cluster.journal();
+    let writer = async || journal.describe(SOON).await.unwrap().writer.holder_name;
+    let proxy = writer().await;
+    let hung = proxy.replace("proxy", "master");
+    cluster.signal(&hung, Signal::STOP);
+    let other = eventually("a takeover", SOON, || async {
+        let now = writer().await;
+        if now == proxy || now.is_empty() {
+            Err(now)
+        } else {
+            Ok(now)
+        }
+    })
+    .await;
+    let log = cluster.log(&proxy);
+    assert!(log.contains("it has not answered for"), "{log}");
+    assert_eq!(
+        run(cluster.port(&other), "INCR acknowledged").await,
+        redis::Value::Int(2)
+    );
+
+    cluster.signal(&hung, Signal::CONT);
+    let master = cluster.port(&other.replace("proxy", "master"));
+    wait_equal(
+        &mut connect(master).await,
+        &mut connect(cluster.port(&hung)).await,
+    )
+    .await;
 }

@@ -39,6 +39,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// to have them in the journal all the same saves the server a full sync, since it may come back with them.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
+/// The shortest time between two ACKs. Each wakes the master, and no client waits for one.
+const ACK_PAUSE: Duration = Duration::from_millis(10);
+
 /// Where the stream comes from.
 enum Source {
     /// The master, over a link.
@@ -146,6 +149,7 @@ impl Capture {
         let mut ended = pin!(session.wait_end());
         let mut stop = pin!(stop);
         let mut beat = pin!(env.sleep(Duration::ZERO));
+        let mut ack_is_due = false;
         loop {
             append.push_from(&mut self.buffer);
             let woken = tokio::select! {
@@ -160,13 +164,16 @@ impl Capture {
             let done = match woken {
                 Woken::Stopped(reason) => Err(reason),
                 Woken::Appended(Ok(end)) => {
-                    self.committed(end).await;
+                    self.committed(end);
+                    if !std::mem::replace(&mut ack_is_due, true) {
+                        beat.set(env.sleep(ACK_PAUSE));
+                    }
                     Ok(())
                 }
                 Woken::Appended(Err(reason)) => Err(reason),
                 Woken::Beat => {
                     beat.set(env.sleep(ACK_EVERY));
-                    self.beat().await;
+                    self.beat(std::mem::take(&mut ack_is_due)).await;
                     Ok(())
                 }
                 Woken::Heard(Heard::Bytes(read)) => self.captured(read),
@@ -225,17 +232,16 @@ impl Capture {
         self.source = Source::Link(link);
     }
 
-    async fn committed(&mut self, end: Offset) {
+    fn committed(&mut self, end: Offset) {
         self.buffer.committed_to(end);
         let now = self.env.now();
         self.acks.committed(end >= self.buffer.captured(), now);
         self.session.committed_at(now);
-        self.ack().await;
     }
 
-    /// Once a second: the master drops a replica that it does not hear from, and refuses writes when
+    /// Soon after a commit, and else once a second: the master drops a replica that it does not hear from, and refuses writes when
     /// `min-replicas-to-write` is set (H12).
-    async fn beat(&mut self) {
+    async fn beat(&mut self, has_committed: bool) {
         // A busy server sends nothing either, not even its PING, for as long as its script runs. It answers fences, in its way.
         let counts_from = if planted::on("h11_a_busy_server_is_silent") {
             self.heard_at
@@ -251,7 +257,7 @@ impl Capture {
             self.cut("nothing was heard on it, not even a PING");
         }
         let goes_on = self.acks.repeat(self.env.now()) || planted::on("h12_acks_without_commits");
-        if goes_on && !planted::on("h12_acks_not_repeated") {
+        if has_committed || (goes_on && !planted::on("h12_acks_not_repeated")) {
             self.ack().await;
         }
     }
@@ -287,10 +293,10 @@ impl Capture {
                 None => {}
             }
             if self.buffer.is_drained() {
-                return;
+                return self.ack().await;
             }
             match append.next().await {
-                Ok(end) => self.committed(end).await,
+                Ok(end) => self.committed(end),
                 Err(_) => return,
             }
         }

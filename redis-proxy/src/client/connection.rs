@@ -90,6 +90,8 @@ pub(super) struct Connection {
     /// Until when a WAIT for more replicas than there are keeps the client's next requests, or a CLIENT PAUSE that is not
     /// answered.
     pause: Option<Waiting<()>>,
+    /// Keeps the reply to a CLIENT PAUSE until all threads obey it.
+    pause_spreads: Option<Waiting<()>>,
     /// Once the proxy is to stop: ready when that is a while ago.
     drain: Option<Waiting<()>>,
     /// Once the client caches what it reads.
@@ -166,6 +168,7 @@ impl Connection {
             last_line: None,
             deadline: None,
             pause: None,
+            pause_spreads: None,
             drain: None,
             cache: None,
             asking: None,
@@ -272,6 +275,12 @@ impl Connection {
 
     /// Writes what is released.
     fn write_client(&mut self, cx: &mut Context<'_>) -> Step {
+        if let Some(spreads) = &mut self.pause_spreads {
+            if spreads.as_mut().poll(cx).is_pending() {
+                return Step::Idle;
+            }
+            self.pause_spreads = None;
+        }
         let released = self.replies.released();
         if !released.is_empty() {
             return match Pin::new(&mut self.client).poll_write(cx, released) {
@@ -305,6 +314,8 @@ impl Connection {
                     Ok(()) => {
                         for asked in self.replies.take_asked() {
                             self.session.pause.ask(asked, now);
+                            let spreads = pause::spread(Arc::clone(&self.session), self.env.clone());
+                            self.pause_spreads = Some(Box::pin(spreads));
                             self.pause = None;
                         }
                         Step::Progress

@@ -4,7 +4,7 @@
 //! sessions waits, unanswered, up to the release deadline. Promises that nothing is written to a client that the
 //! session's hold has not released, but the refusal of the connection itself. Must not know the journal.
 //!
-//! [`front`] is where they connect. Most clients share one connection ([`shared`]); a client whose command needs one of its own gets it (`own`), and keeps it as long
+//! [`front`] is where they connect, and `seats` gives each a thread. Most clients share one connection ([`shared`]); a client whose command needs one of its own gets it (`own`), and keeps it as long
 //! as its `ties` last; while a script keeps the server busy, `desk` attends to those who need one. Of those, in data-path order: `turn` says when a client is read, [`inspect`] judges commands
 //! (`wait` and `peers` for it),
 //! [`requests`] passes them on, [`replies`] holds what comes back (`monitor` leaves out the proxy's own of it), and `connection` moves the bytes.
@@ -26,6 +26,7 @@ pub(crate) mod proxied;
 pub mod redacted;
 pub mod replies;
 pub mod requests;
+mod seats;
 pub mod shared;
 mod ties;
 mod turn;
@@ -45,6 +46,7 @@ use redoubt_env::{Env, Task};
 use redoubt_security::PacedLog;
 use redoubt_types::JournalName;
 use redoubt_types::limits::{ACCEPT_PAUSE, ARRIVALS_MAX, CLIENT_LINGER};
+use seats::Seats;
 use shared::{Names, Worker};
 use std::pin::pin;
 use std::sync::Arc;
@@ -66,6 +68,8 @@ pub struct Options {
     pub shared: bool,
     /// Connections at most that those who share may have of their own.
     pub own_max: usize,
+    /// How many clients a thread gets before the next thread is used.
+    pub clients_per_thread: usize,
     /// How long the server may answer with what is no fence before the session ends.
     pub fence_failing_max: Duration,
     /// Whether a read leaves before a commit if no uncommitted effect can have touched its keys.
@@ -84,6 +88,7 @@ impl From<&Config> for Options {
             release_deadline: config.release_deadline(),
             shared: config.shared_upstream,
             own_max: config.own_max,
+            clients_per_thread: config.clients_per_thread as usize,
             fence_failing_max: config.release_deadline(),
             clean_reads: config.clean_reads,
             proxy_protocol: config.proxy_protocol,
@@ -93,7 +98,7 @@ impl From<&Config> for Options {
     }
 }
 
-/// What all connections share.
+/// What the connections of one thread share.
 struct Common {
     serving: watch::Receiver<Option<Arc<Session>>>,
     /// Which cell serves, if not this one.
@@ -110,7 +115,7 @@ struct Common {
     /// Places for connections that clients who share have of their own.
     own: Arc<Semaphore>,
     /// For warnings that every client may cause.
-    log: PacedLog,
+    log: Arc<PacedLog>,
     env: Env,
 }
 
@@ -154,24 +159,31 @@ pub async fn serve(
     draining: watch::Receiver<bool>,
 ) {
     let nonce = u128::from_le_bytes(env.random_bytes());
-    let marker_prefix = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
-    let common = Arc::new(Common {
-        serving,
-        whereabouts,
-        options: options.clone(),
-        draining,
-        marker_prefix,
-        introduction: forward::introduction(&options.journal),
-        door: watch::Sender::new(None),
-        own: Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS))),
-        log: PacedLog::new(&env),
-        env: env.clone(),
-    });
-    let _keeper = options
-        .shared
-        .then(|| env.spawn(keep_worker(Arc::clone(&common))));
+    let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
+    let own = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
+    let log = Arc::new(PacedLog::new(&env));
+    let (mut threads, mut keepers) = (Vec::new(), Vec::new());
+    for thread in 0..env.threads() {
+        let common = Arc::new(Common {
+            serving: serving.clone(),
+            whereabouts: whereabouts.clone(),
+            options: options.clone(),
+            draining: draining.clone(),
+            marker_prefix: Arc::clone(&marker_prefix),
+            introduction: forward::introduction(&options.journal),
+            door: watch::Sender::new(None),
+            own: Arc::clone(&own),
+            log: Arc::clone(&log),
+            env: env.clone(),
+        });
+        if options.shared {
+            keepers.push(env.spawn_on(thread, keep_worker(Arc::clone(&common))));
+        }
+        threads.push(common);
+    }
+    let seats = Seats::new(threads.len(), options.clients_per_thread);
     let mut clients: FuturesUnordered<Task<()>> = FuturesUnordered::new();
-    let mut stops = pin!(asked_to_drain(&common));
+    let mut stops = pin!(asked_to_drain(&threads[0]));
     loop {
         tokio::select! {
             // Those that are over first, so that they don't count when the next one comes.
@@ -179,13 +191,14 @@ pub async fn serve(
             Some(_) = clients.next() => {}
             () = &mut stops => break,
             accepted = listener.accept() => match accepted {
-                Ok((conn, peer)) => match places.take() {
-                    Some(permit) => {
+                Ok((conn, peer)) => {
+                    let seat = seats.take();
+                    let thread = seat.thread();
+                    if let Some(permit) = places.take(seat) {
                         let arrival = Arrival::new(conn, peer, permit);
-                        clients.push(env.spawn(serve_one(Arc::clone(&common), arrival)));
-                    }
-                    None => {
-                        common.log.warn(format!("a client was refused: {} are connected (--clients-max)", places.taken()));
+                        clients.push(env.spawn_on(thread, serve_one(Arc::clone(&threads[thread]), arrival)));
+                    } else {
+                        log.warn(format!("a client was refused: {} are connected (--clients-max)", places.taken()));
                         turn_away(&env, conn, TOO_MANY).await;
                     }
                 }
@@ -234,7 +247,7 @@ fn asked_to_leave(common: &Common, session: &Session) -> impl Future<Output = ()
     }
 }
 
-/// Keeps workers for each session, one for each version of RESP, to which clients come through `common.door`.
+/// Keeps this thread's workers for each session, one for each version of RESP, to which clients come through `common.door`.
 async fn keep_worker(common: Arc<Common>) {
     let mut serving = common.serving.clone();
     loop {

@@ -1,6 +1,7 @@
 //! How many clients there may be, and are.
 
 use super::presence::{Presence, Present};
+use super::seats::Seat;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -8,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 #[derive(Debug)]
 pub(super) struct Permit {
     _place: OwnedSemaphorePermit,
+    _seat: Seat,
     /// Among those of the session that serves it, if one does.
     present: Option<Present>,
 }
@@ -42,10 +44,11 @@ impl Places {
     }
 
     /// One of them, if any is free.
-    pub(super) fn take(&self) -> Option<Permit> {
+    pub(super) fn take(&self, seat: Seat) -> Option<Permit> {
         let place = self.free.clone().try_acquire_owned().ok()?;
         Some(Permit {
             _place: place,
+            _seat: seat,
             present: None,
         })
     }

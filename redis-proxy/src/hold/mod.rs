@@ -213,7 +213,7 @@ impl Hold {
                 self.change(|gate| gate.heard(round));
             }
         };
-        tokio::join!(caches.run(|d| env.sleep(d)), telling);
+        tokio::join!(caches.run(|d| env.sleep_on_all_threads(d)), telling);
     }
 
     /// An append was answered: everything before `end` is committed. `sent_at` is when the attempt that was

@@ -4,7 +4,7 @@
 //! well-formed answer that carries role, replid and offset together, asked after the batch was sealed, on a
 //! connection proven by run_id (H9). A busy server is asked again, however long (H11, H25); a lost connection is
 //! made and proven again and the question repeated, which is as good: a later fence covers at least as much. A
-//! server that gives no fence for another reason (an ACL, a renamed command) ends the session after a while: its
+//! server that gives no fence for another reason (it hangs, an ACL, a renamed command) ends the session after a while: its
 //! replies can never be released, and beginning again says why to whoever can mend it.
 //!
 //! The same task lets clients that cache hear of what is to leave ([`Hold::tell_caches`](crate::hold::Hold::tell_caches)).
@@ -34,7 +34,7 @@ pub(crate) enum Meaning {
     Point(Offset),
     /// Not yet, as long as it takes: a script keeps it busy, as it says in these words.
     Busy(String),
-    /// Not yet: it is not reached, of which capture decides for how long.
+    /// Not yet: it is not reached, or does not answer.
     NotYet,
     /// It answered, and that was no fence: why.
     Failed(String),
@@ -85,7 +85,7 @@ impl Patience {
 }
 
 /// Asks for fences as long as the session lasts. Ends it when the server's role, replid or process is not the
-/// session's any more, when its offset goes back, or when it answers, and with no fence, for `failing_max`.
+/// session's any more, when its offset goes back, or when it gives no fence and is not busy for `failing_max`.
 pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
     // Without fences nothing is ever released: the session must not outlive this task, however that ends.
     let _end = session.end_with_guard("nobody asks it for fences any more");
@@ -127,6 +127,7 @@ impl Fencer<'_> {
     /// Gives one sealed batch its fence point, however many attempts that takes.
     async fn fence(&mut self, batch: BatchId) -> Result<(), EndReason> {
         let mut patience = Patience::new(self.failing_max);
+        let mut silent_since = None;
         loop {
             while planted::held("pause_before_fence") {
                 self.env.sleep(UPSTREAM_RETRY_PAUSE).await;
@@ -134,6 +135,16 @@ impl Fencer<'_> {
             let asked = self.session.mark(self.env.now());
             let meaning = self.ask().await;
             self.session.asked(&meaning, asked, self.env.now());
+            if meaning == Meaning::NotYet {
+                // From the first failure, and not from its question: it may be the proxy that stood still.
+                let since = *silent_since.get_or_insert(self.env.now());
+                let silence = self.env.now().since(self.session.counts_from(since));
+                if silence > self.failing_max {
+                    return Err(EndReason::ServerChanged(format!(
+                        "it has not answered for {silence:.1?}"
+                    )));
+                }
+            }
             if let Some(offset) = patience.point(meaning, self.env.now())? {
                 let fenced = self.session.hold.fenced(batch, offset);
                 self.session.pressure.written(offset, asked.passed);
@@ -186,6 +197,11 @@ fn not_reached(error: &io::Error) -> Meaning {
 
 /// What an answer to `INFO replication` means for the session.
 pub(crate) fn meaning_of(session: &Session, answer: &Value) -> Meaning {
+    // H14: the lease is given back after the session's end, while the horizon still counts it. A thread that has not seen
+    // the end yet must not release what it received since.
+    if let Some(reason) = session.ended() {
+        return Meaning::Changed(reason.to_string());
+    }
     match fence_of(answer) {
         FenceAnswer::Master { replid, offset } => {
             // H9: an offset of another history compares with nothing. Told REPLICAOF and NO ONE from outside,
@@ -261,6 +277,14 @@ mod tests {
             meaning_of(&session, &info("slave", id(1), 42)),
             Meaning::Changed(_)
         ));
+    }
+
+    #[tokio::test]
+    async fn h14_an_answer_after_the_end_of_the_session_is_no_fence() {
+        let session = session();
+        session.end(EndReason::Shutdown);
+        let meaning = meaning_of(&session, &info("master", id(1), 42));
+        assert!(matches!(meaning, Meaning::Changed(_)), "{meaning:?}");
     }
 
     #[tokio::test]

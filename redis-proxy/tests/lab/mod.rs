@@ -171,6 +171,7 @@ pub(crate) struct Plan {
     pub(crate) fence_failing_max: Duration,
     pub(crate) clean_reads: bool,
     pub(crate) own_max: usize,
+    pub(crate) threads: usize,
 }
 
 impl Default for Plan {
@@ -184,6 +185,7 @@ impl Default for Plan {
             fence_failing_max: Duration::from_secs(60),
             clean_reads: true,
             own_max: 1000,
+            threads: 3,
         }
     }
 }
@@ -193,8 +195,17 @@ impl Lab {
         Self::with(Plan::default()).await
     }
 
+    /// Spreads its clients over three threads, in turn.
+    pub(crate) async fn with_threads() -> Self {
+        Self::with(Plan {
+            threads: 3,
+            ..Plan::default()
+        })
+        .await
+    }
+
     pub(crate) async fn with(plan: Plan) -> Self {
-        let env = Env::real();
+        let env = Env::real().with_threads("clients", plan.threads).await.unwrap();
         let server = Server::start(&env).await;
         let session = session_on(&env, &server, plan.lease).await;
         let (serving, shown) = watch::channel(plan.serving.then(|| Arc::clone(&session)));
@@ -205,6 +216,7 @@ impl Lab {
             release_deadline: plan.release_deadline,
             shared: crate::SHARED,
             own_max: plan.own_max,
+            clients_per_thread: 1,
             fence_failing_max: plan.fence_failing_max,
             clean_reads: plan.clean_reads,
             proxy_protocol: false,

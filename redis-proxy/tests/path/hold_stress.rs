@@ -78,7 +78,7 @@ fn note(lab: &Lab, told: &Told, token: String) {
 
 #[tokio::test]
 async fn nobody_is_told_of_anything_before_it_is_committed() {
-    let mut lab = Lab::new().await;
+    let mut lab = Lab::with_threads().await;
     lab.begin_capture().await;
     let lab = Arc::new(lab);
     let base = lab.offset().await;

@@ -10,4 +10,5 @@ mod monitor;
 mod own_connections;
 mod pause;
 mod refusals;
+mod threads;
 mod wait_and_kill;

@@ -115,7 +115,7 @@ pub(crate) fn serving(writer: &Writer) -> Option<String> {
     (writer.serves() && has_lease).then(|| writer.holder_name.clone())
 }
 
-/// A proxy keeps its lease while its server hangs. Its reports then come late, so the last one counts at any age.
+/// A proxy keeps its lease for a while when its server hangs. Its reports then come late, so the last one counts at any age.
 fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
     let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
     match reports.min_by_key(|(_, age)| *age) {

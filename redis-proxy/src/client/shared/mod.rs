@@ -4,7 +4,7 @@
 //! say, sends their commands in one write with one fence behind them (a *flight*), and hands out the answers when the
 //! journal has committed the flight's fence point. So the system calls of many clients become few at the server, and the
 //! fence costs no round trip of its own. A client whose command needs a connection of its own gets one once it has had
-//! all its answers, and comes back when it needs it no more. There is one worker for each version of RESP.
+//! all its answers, and comes back when it needs it no more. Each thread has one worker for each version of RESP.
 //!
 //! `flights` says whose each answer is, `guest` which of a client's bytes may go to the shared connection, [`plain`] which
 //! commands may, and `allowance` how many at once. `worker` moves the bytes, and [`crate::hold`] decides when answers may leave.

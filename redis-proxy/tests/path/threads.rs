@@ -1,0 +1,75 @@
+//! What holds while one of the proxy's threads is not scheduled.
+
+use crate::lab::{Client, Lab};
+use redoubt_env::Task;
+use std::sync::mpsc;
+use tokio::sync::oneshot;
+
+/// A client for each of the lab's threads, in their order.
+async fn one_on_each_thread(lab: &Lab) -> [Client; 3] {
+    lab.commit_ever();
+    let mut clients = [lab.client().await, lab.client().await, lab.client().await];
+    for client in &mut clients {
+        client.send("PING\r\n").await;
+        client.expect("+PONG\r\n").await;
+    }
+    clients
+}
+
+/// Blocks a thread until the result is dropped.
+async fn block(lab: &Lab, thread: usize) -> (mpsc::Sender<()>, Task<()>) {
+    let (release, released) = mpsc::channel();
+    let (blocks, blocked) = oneshot::channel::<()>();
+    let task = lab.env.spawn_on(thread, async move {
+        drop(blocks);
+        let _ = released.recv();
+    });
+    let _ = blocked.await;
+    (release, task)
+}
+
+#[tokio::test]
+async fn a_blocked_thread_delays_only_its_own_clients() {
+    let lab = Lab::with_threads().await;
+    let [mut first, mut second, mut third] = one_on_each_thread(&lab).await;
+    let blocked = block(&lab, 1).await;
+    second.send("INCR n\r\n").await;
+    first.send("INCR n\r\n").await;
+    first.expect(":1\r\n").await;
+    third.send("INCR n\r\n").await;
+    third.expect(":2\r\n").await;
+    drop(blocked);
+    second.expect(":3\r\n").await;
+}
+
+#[tokio::test]
+async fn a_pause_is_confirmed_only_when_every_thread_obeys_it() {
+    let lab = Lab::with_threads().await;
+    let [mut pausing, mut writer, _] = one_on_each_thread(&lab).await;
+    let blocked = block(&lab, 1).await;
+    pausing.send("CLIENT PAUSE 600000 WRITE\r\n").await;
+    pausing.expect_silence().await;
+    drop(blocked);
+    pausing.expect("+OK\r\n").await;
+    writer.send("SET k v\r\n").await;
+    writer.expect_silence().await;
+    pausing.send("CLIENT UNPAUSE\r\n").await;
+    writer.expect("+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation() {
+    let lab = Lab::with_threads().await;
+    let [_first, mut reader, mut writer] = one_on_each_thread(&lab).await;
+    reader.send("HELLO 3\r\nCLIENT TRACKING on\r\nGET k\r\n").await;
+    while reader.line().await != "_" {}
+    let blocked = block(&lab, 1).await;
+    writer.send("SET k v\r\n").await;
+    writer.expect_silence().await;
+    drop(blocked);
+    writer.expect("+OK\r\n").await;
+    let _blocked = block(&lab, 1).await;
+    reader
+        .expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n")
+        .await;
+}

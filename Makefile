@@ -53,7 +53,7 @@ TESTS ?=
 PLANTED := --features redoubt-journal/planted-bugs,redoubt-client/planted-bugs,redoubt-proxy/planted-bugs,redoubt-replay/planted-bugs
 
 .DEFAULT_GOAL := help
-.PHONY: help up down test nightly lint bench bench-append bench-connections bench-open bench-bases fuzz clean servers networks twemproxy cxx versions clients debian schemas packages nextest ruff compare hunt outages hosts client-mode folds adoption journals bench-journals
+.PHONY: help up down test nightly lint bench bench-stock bench-append bench-connections bench-open bench-bases fuzz clean servers networks twemproxy cxx versions clients debian schemas packages nextest ruff compare hunt outages hosts client-mode folds adoption journals bench-journals
 
 test compare hunt outages hosts journals: export PROXY_THREADS := $(PROXY_THREADS)
 
@@ -80,7 +80,8 @@ help:
 	@echo 'make lint   check formatting, clippy, and that release builds have no planted bugs'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
 	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of what happens to hosts, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
-	@echo 'make bench  compare with a stock Redis and with twemproxy on this machine: 20 minutes, and some 30 GB of disk in TMPDIR'
+	@echo 'make bench  compare with a stock Redis and with twemproxy: 5 minutes (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
+	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections: 20 minutes, and some 30 GB of disk in TMPDIR'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
 	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,100)'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
@@ -229,6 +230,10 @@ lint: ruff
 	fi
 
 bench: servers twemproxy
+	$(CARGO) build --release --workspace
+	$(TARGET)/release/redoubt-bench targets $(ARGS)
+
+bench-stock: servers twemproxy
 	$(CARGO) build --release --workspace
 	$(CARGO) run --release -p redoubt-benches -- stock
 

@@ -152,10 +152,12 @@ impl Pause {
     }
 }
 
-/// Waits until no thread acts on what was paused before, and the server has read what they sent.
+/// Waits until no thread acts on what was paused before, and then for a new fence.
 pub(crate) async fn spread(session: Arc<Session>, env: Env) {
     env.sleep_on_all_threads(Duration::ZERO).await;
-    session.next_fence().await;
+    let mut waiter = session.hold.waiter();
+    let ticket = waiter.ticket();
+    waiter.released(ticket).await;
 }
 
 /// Asks the session's server which commands may write, unless somebody does.

@@ -226,7 +226,7 @@ impl Session {
         EndGuard {
             session: Arc::clone(self),
             why,
-            armed: true,
+            may_end: None,
         }
     }
 
@@ -264,19 +264,20 @@ impl Session {
 pub(crate) struct EndGuard {
     session: Arc<Session>,
     why: &'static str,
-    armed: bool,
+    may_end: Option<watch::Receiver<bool>>,
 }
 
 impl EndGuard {
-    /// The task may end from now on.
-    pub(crate) fn disarm(&mut self) {
-        self.armed = false;
+    /// Lets the task end without the session once `may_end` is true.
+    pub(crate) fn unless(mut self, may_end: watch::Receiver<bool>) -> Self {
+        self.may_end = Some(may_end);
+        self
     }
 }
 
 impl Drop for EndGuard {
     fn drop(&mut self) {
-        if self.armed {
+        if !self.may_end.as_ref().is_some_and(|may_end| *may_end.borrow()) {
             self.session.end(EndReason::ServerChanged(self.why.to_owned()));
         }
     }

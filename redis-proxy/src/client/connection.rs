@@ -90,7 +90,7 @@ pub(super) struct Connection {
     /// Until when a WAIT for more replicas than there are keeps the client's next requests, or a CLIENT PAUSE that is not
     /// answered.
     pause: Option<Waiting<()>>,
-    /// Keeps the reply to a CLIENT PAUSE until all threads obey it.
+    /// Keeps the reply to a CLIENT PAUSE, and the requests after it, until all threads obey it.
     pause_spreads: Option<Waiting<()>>,
     /// Once the proxy is to stop: ready when that is a while ago.
     drain: Option<Waiting<()>>,
@@ -245,10 +245,16 @@ impl Connection {
                     // Another connection has them sent here.
                     self.cache = Some(self.session.hold.cache());
                 }
-                if let Some((cache, asked)) = self.cache.as_ref().zip(asked)
+                if let Some(asked) = asked
+                    && self.pause_spreads.is_none()
                     && self.replies.has_told(asked)
                 {
-                    cache.heard(asked);
+                    // Another thread may have released an invalidation since the last write.
+                    match self.write_client(cx) {
+                        Step::Idle => self.cache.iter().for_each(|cache| cache.heard(asked)),
+                        Step::Progress => cx.waker().wake_by_ref(),
+                        Step::Close(ended) => return Poll::Ready(ended),
+                    }
                 }
                 if self.is_loose() {
                     return Poll::Ready(Ended::Loose);

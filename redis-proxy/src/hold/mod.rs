@@ -286,12 +286,16 @@ impl Hold {
         self.shared.busy.send_if_modified(|told| told.take().is_some());
     }
 
+    /// When the server last answered a question of the proxy's own, on any connection.
+    pub(crate) fn free_at(&self) -> BootTime {
+        BootTime::new(Duration::from_nanos(self.shared.free_at.load(Ordering::Relaxed)))
+    }
+
     /// What is known at `now` of whether a script keeps the server busy.
     pub fn server_is(&self, now: BootTime) -> ServerIs {
-        let free_at = BootTime::new(Duration::from_nanos(self.shared.free_at.load(Ordering::Relaxed)));
         match () {
             () if self.is_busy() => ServerIs::Busy,
-            () if now.since(free_at) < STALL_AFTER => ServerIs::Free,
+            () if now.since(self.free_at()) < STALL_AFTER => ServerIs::Free,
             () => ServerIs::Unasked,
         }
     }

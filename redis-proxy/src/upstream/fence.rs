@@ -138,7 +138,8 @@ impl Fencer<'_> {
             if meaning == Meaning::NotYet {
                 // From the first failure, and not from its question: it may be the proxy that stood still.
                 let since = *silent_since.get_or_insert(self.env.now());
-                let silence = self.env.now().since(self.session.counts_from(since));
+                let since = self.session.counts_from(since).max(self.session.hold.free_at());
+                let silence = self.env.now().since(since);
                 if silence > self.failing_max {
                     return Err(EndReason::ServerChanged(format!(
                         "it has not answered for {silence:.1?}"

@@ -3,6 +3,7 @@
 use crate::lab::{Client, Lab};
 use redoubt_env::Task;
 use std::sync::mpsc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A client for each of the lab's threads, in their order.
@@ -72,4 +73,26 @@ async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation
     reader
         .expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n")
         .await;
+}
+
+#[tokio::test]
+async fn h11_a_script_is_refused_while_one_from_another_thread_runs() {
+    let lab = Lab::with_threads().await;
+    let [mut killer, mut long, mut short] = one_on_each_thread(&lab).await;
+    let mut direct = lab.direct().await;
+    direct.send("CONFIG SET busy-reply-threshold 2000\r\n").await;
+    direct.expect("+OK\r\n").await;
+    long.send("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
+        .await;
+    // The server is silent for two seconds before it says that it is busy.
+    while lab.env.timeout(Duration::from_secs(1), pongs(&mut direct)).await == Ok(true) {}
+    short.send("EVAL return(1) 0\r\n").await;
+    short.expect_busy().await;
+    killer.send("SCRIPT KILL\r\n").await;
+    killer.expect("+OK\r\n").await;
+}
+
+async fn pongs(client: &mut Client) -> bool {
+    client.send("PING\r\n").await;
+    client.line().await == "+PONG"
 }

@@ -31,7 +31,7 @@ impl Connection {
     /// Reads the client and decides what the server gets.
     pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
-        if self.client_read_side == ClientRead::Ended || full {
+        if self.client_read_side == ClientRead::Ended || full || self.pause_spreads.is_some() {
             return Step::Idle;
         }
         if let Some(pause) = &mut self.pause {

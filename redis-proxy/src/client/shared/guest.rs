@@ -193,6 +193,16 @@ impl Guest {
         }
     }
 
+    /// Whether the next command that it would send on the shared connection runs a script.
+    pub(super) fn script_is_next(&mut self) -> bool {
+        if !matches!(self.then, Then::Stays) {
+            return false;
+        }
+        // An error is found again when the command is taken.
+        self.next = self.next_head().ok().flatten();
+        self.next.as_ref().is_some_and(runs_script)
+    }
+
     fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {
         if let Some(head) = self.next.take() {
             return Ok(Some(head));

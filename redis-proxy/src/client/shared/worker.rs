@@ -87,6 +87,8 @@ pub(in crate::client) struct Worker {
     scripts: Vec<(Slot, Bytes)>,
     /// Whether the last flight had any.
     flew_scripts: bool,
+    /// Whether the last flight asked, for a script that waits, if the server is free.
+    probed: bool,
     link: Link,
     plain: Arc<Plain>,
     flights: Flights,
@@ -167,6 +169,7 @@ impl Worker {
             deferred: VecDeque::new(),
             scripts: Vec::new(),
             flew_scripts: false,
+            probed: false,
             plain: Arc::default(),
             outbound: BytesMut::new(),
             scratch: vec![0; CLIENT_READ_BYTES_MIN].into(),
@@ -189,7 +192,9 @@ impl Worker {
     pub(in crate::client) async fn run(mut self) {
         let session = Arc::clone(&self.session);
         // Whoever waits for this worker must not wait for ever, however it ends.
-        let mut end = session.end_with_guard("nobody serves those who share a connection any more");
+        let end = session.end_with_guard("nobody serves those who share a connection any more");
+        // When the proxy stops, the worker ends with its last client, while the session still has bytes to commit.
+        let _end = end.unless(self.common.draining.clone());
         let mut over = pin!(session.wait_end());
         // It yields by its own count of rounds: a budget per socket call would end a round within a flight.
         let serve = poll_fn(|cx| {
@@ -197,10 +202,6 @@ impl Worker {
                 return Poll::Ready(());
             }
             self.poll(cx);
-            if self.draining {
-                // It is ended once all clients are, while the session still has bytes to commit.
-                end.disarm();
-            }
             Poll::Pending
         });
         tokio::task::unconstrained(serve).await;

@@ -6,7 +6,7 @@
 use super::super::flights::Slot;
 use super::super::guest::{Guest, Taken, Then};
 use super::{Waiting, Worker};
-use crate::hold::Busy;
+use crate::hold::{Busy, ServerIs};
 use crate::pause::Kind;
 use bytes::Buf;
 use redoubt_types::limits::{
@@ -25,7 +25,7 @@ impl Worker {
         let paused = self.paused.poll(cx);
         self.held_writes = self.paused.held_writes(paused);
         // Nothing follows a script before that has ended: the server would not read it while the script keeps it busy.
-        let in_the_air_max = if self.flew_scripts {
+        let in_the_air_max = if self.flew_scripts || self.probed {
             1
         } else {
             FLIGHTS_IN_THE_AIR_MAX
@@ -47,24 +47,10 @@ impl Worker {
             self.ahead.clear();
             self.ahead.extend(&self.deferred);
         } else if can_fly && !stalled {
-            let mut script_bytes = 0;
-            while self.outbound.len() + script_bytes < FLIGHT_BYTES_MAX
-                && let Some(slot) = self.deferred.pop_front()
-            {
-                let known = self.scripts.len();
-                self.read(slot);
-                script_bytes += self.scripts[known..]
-                    .iter()
-                    .map(|(_, script)| script.len())
-                    .sum::<usize>();
-                // It may have been let go, which is to be looked at.
-                progress = true;
-            }
-            self.send_scripts();
-            if !self.outbound.is_empty() {
-                self.session.pressure.passed(self.outbound.len());
-                self.send_fence();
-            } else if self.flights.in_the_air() == 0 {
+            // Those that are read may be let go, which is to be looked at.
+            progress |= !self.deferred.is_empty();
+            self.board();
+            if self.flights.in_the_air() == 0 {
                 self.keep_link(cx);
             }
         } else if !self.deferred.is_empty() {
@@ -72,6 +58,32 @@ impl Worker {
             progress |= self.end_idle();
         }
         progress | self.write_link(cx)
+    }
+
+    /// Fills a flight from the listed clients, and seals it unless it is empty.
+    ///
+    /// A script waits for one fence unless the server has just answered. Another connection's script may be running, and a
+    /// `-BUSY` in reply to a script must be held until that ends.
+    fn board(&mut self) {
+        let is_free = self.probed || self.session.hold.server_is(self.common.env.now()) == ServerIs::Free;
+        let (mut script_bytes, mut waiting) = (0, Vec::new());
+        while self.outbound.len() + script_bytes < FLIGHT_BYTES_MAX
+            && let Some(slot) = self.deferred.pop_front()
+        {
+            let known = self.scripts.len();
+            self.read(slot, (!is_free).then_some(&mut waiting));
+            script_bytes += self.scripts[known..]
+                .iter()
+                .map(|(_, script)| script.len())
+                .sum::<usize>();
+        }
+        self.send_scripts();
+        self.probed = !waiting.is_empty();
+        waiting.into_iter().for_each(|slot| self.defer(slot));
+        if self.probed || !self.outbound.is_empty() {
+            self.session.pressure.passed(self.outbound.len());
+            self.send_fence();
+        }
     }
 
     /// What the server says, while a script keeps it busy.
@@ -218,8 +230,9 @@ impl Worker {
         progress
     }
 
-    /// Takes commands of a client that is not listed any more, as many as there may be.
-    fn read(&mut self, slot: Slot) {
+    /// Takes commands of a client that is not listed any more, as many as there may be. With `scripts_wait`, it stops at a script
+    /// and adds the client there.
+    fn read(&mut self, slot: Slot, mut scripts_wait: Option<&mut Vec<Slot>>) {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
         };
@@ -241,6 +254,11 @@ impl Worker {
             }
             if self.outbound.len() >= FLIGHT_BYTES_MAX {
                 return self.defer(slot);
+            }
+            if let Some(waiting) = &mut scripts_wait
+                && guest.script_is_next()
+            {
+                return waiting.push(slot);
             }
             match guest.take(
                 &self.plain,

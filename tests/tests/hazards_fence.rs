@@ -173,9 +173,9 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     let journals = cluster.of_kind("journal");
     let followers: Vec<_> = journals.iter().filter(|j| j.name != leader).collect();
     // The journal goes on past the last fence, so that an offset of another history can lie between the two.
+    fence.hold();
     set(&mut master, "filler", 64 << 10).await;
     journalled(&cluster, "filler").await;
-    fence.hold();
     attach.hold();
     // Nothing can be committed, so the write is in no journal.
     for node in &followers {

@@ -251,6 +251,23 @@ impl Lab {
         lab
     }
 
+    /// Waits until the server has this key.
+    pub(crate) async fn until_exists(&self, key: &str) {
+        let mut direct = self.direct().await;
+        let exists = async {
+            loop {
+                direct.send(format!("EXISTS {key}\r\n")).await;
+                if direct.line().await == ":1" {
+                    break;
+                }
+            }
+        };
+        self.env
+            .timeout(SOON, exists)
+            .await
+            .expect("the key was not written");
+    }
+
     /// Waits until all clients are closed, once that was asked for.
     pub(crate) async fn drained(&self, within: Duration) {
         let gone = async {

@@ -203,6 +203,7 @@ async fn backpressure_stops_requests_but_not_replies() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
     client.send("SET k v\r\n").await;
+    lab.until_exists("k").await;
     client.expect_silence().await;
     press(&lab.session, true);
     client.send("INCR n\r\n").await;
@@ -375,6 +376,7 @@ async fn when_the_server_dies_what_is_held_is_delivered_if_it_gets_committed() {
     let mut lab = Lab::new().await;
     let mut client = lab.client().await;
     client.send("SET k v\r\n").await;
+    lab.until_exists("k").await;
     client.expect_silence().await;
     let end = lab.offset().await;
     lab.server.kill().await;

@@ -571,3 +571,27 @@ async fn an_error_about_its_connection_does_not_stand_among_a_clients_answers() 
         "something else than its answers came"
     );
 }
+
+#[tokio::test]
+async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connections() {
+    let lab = Lab::with_threads().await;
+    lab.commit_ever();
+    let mut control = lab.server.control(&lab.env).await;
+    let all_connected = async {
+        loop {
+            let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
+            if list.as_str().unwrap().matches("name=redoubt-shared").count() == 3 {
+                break;
+            }
+        }
+    };
+    lab.env.timeout(SOON, all_connected).await.unwrap();
+    let full = control
+        .call(&[b"CONFIG", b"SET", b"maxclients", b"1"], SOON)
+        .await;
+    assert_eq!(full.unwrap().as_error(), None);
+    for mut client in [lab.client().await, lab.client().await, lab.client().await] {
+        client.send("SET k v\r\n").await;
+        client.expect("+OK\r\n").await;
+    }
+}

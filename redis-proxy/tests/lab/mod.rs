@@ -185,7 +185,8 @@ impl Default for Plan {
             fence_failing_max: Duration::from_secs(60),
             clean_reads: true,
             own_max: 1000,
-            threads: 3,
+            // Clients share a connection only within a thread.
+            threads: if crate::SHARED { 1 } else { 3 },
         }
     }
 }

@@ -195,6 +195,10 @@ impl Worker {
         let end = session.end_with_guard("nobody serves those who share a connection any more");
         // When the proxy stops, the worker ends with its last client, while the session still has bytes to commit.
         let _end = end.unless(self.common.draining.clone());
+        if self.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
+            // A thread may get its first client when the server takes no more connections.
+            self.make_link();
+        }
         let mut over = pin!(session.wait_end());
         // It yields by its own count of rounds: a budget per socket call would end a round within a flight.
         let serve = poll_fn(|cx| {

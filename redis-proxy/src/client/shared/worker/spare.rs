@@ -3,7 +3,6 @@
 //! Also while a script keeps the server busy, and nothing can be proven (H11), it must be possible to end that script: so the
 //! last of them is for whoever wants to do just that.
 
-use super::super::link::Link;
 use super::Worker;
 use crate::upstream::{Proven, prove_for_client};
 use redoubt_resp::request::RequestHead;
@@ -29,7 +28,8 @@ impl Worker {
     /// Keeps a few proven connections.
     pub(super) fn keep_spares(&mut self, cx: &mut Context<'_>) {
         self.watch_spares(cx);
-        if matches!(self.link, Link::Unasked) {
+        let has_had_clients = self.next_id > 0;
+        if !has_had_clients {
             return;
         }
         if self.spares.len() >= SPARES_MAX {

@@ -595,3 +595,24 @@ async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connecti
         client.expect("+OK\r\n").await;
     }
 }
+
+#[tokio::test]
+async fn a_script_asks_for_no_fence_where_nothing_may_be_shared() {
+    let lab = Lab::with(Plan {
+        fence_failing_max: A_WHILE,
+        ..Plan::default()
+    })
+    .await;
+    lab.commit_ever();
+    let mut direct = lab.direct().await;
+    direct.send("ACL SETUSER default -echo\r\n").await;
+    direct.expect("+OK\r\n").await;
+    let (mut first, mut client) = (lab.client().await, lab.client().await);
+    first.send("PING\r\n").await;
+    first.expect("+PONG\r\n").await;
+    lab.env.sleep(A_WHILE).await;
+    client.send("EVAL return(1) 0\r\n").await;
+    client.expect(":1\r\n").await;
+    lab.env.sleep(4 * A_WHILE).await;
+    assert_eq!(lab.session.ended(), None);
+}

@@ -24,6 +24,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How many times longer a server may give no fence while it answers on other connections.
+const SLOW_SERVER_FACTOR: u32 = 4;
+
 /// What is asked.
 pub(crate) const FENCE: &[&[u8]] = &[b"INFO", b"replication", OWN];
 
@@ -137,14 +140,7 @@ impl Fencer<'_> {
             self.session.asked(&meaning, asked, self.env.now());
             if meaning == Meaning::NotYet {
                 // From the first failure, and not from its question: it may be the proxy that stood still.
-                let since = *silent_since.get_or_insert(self.env.now());
-                let since = self.session.counts_from(since).max(self.session.hold.free_at());
-                let silence = self.env.now().since(since);
-                if silence > self.failing_max {
-                    return Err(EndReason::ServerChanged(format!(
-                        "it has not answered for {silence:.1?}"
-                    )));
-                }
+                self.bear_silence(*silent_since.get_or_insert(self.env.now()))?;
             }
             if let Some(offset) = patience.point(meaning, self.env.now())? {
                 let fenced = self.session.hold.fenced(batch, offset);
@@ -153,6 +149,19 @@ impl Fencer<'_> {
             }
             self.env.sleep(UPSTREAM_RETRY_PAUSE).await;
         }
+    }
+
+    /// Fails once the server has been silent for too long. One that answers on other connections may only be slow.
+    fn bear_silence(&self, since: BootTime) -> Result<(), EndReason> {
+        let now = self.env.now();
+        let here = now.since(self.session.counts_from(since));
+        let everywhere = here.min(now.since(self.session.hold.free_at()));
+        if everywhere > self.failing_max || here / SLOW_SERVER_FACTOR > self.failing_max {
+            return Err(EndReason::ServerChanged(format!(
+                "it has not answered for {here:.1?}"
+            )));
+        }
+        Ok(())
     }
 
     /// Asks once, over a new connection if there is none.

@@ -194,13 +194,15 @@ impl Guest {
     }
 
     /// Whether the next command that it would send on the shared connection runs a script.
-    pub(super) fn script_is_next(&mut self) -> bool {
+    pub(super) fn script_is_next(&mut self, plain: &Plain) -> bool {
         if !matches!(self.then, Then::Stays) {
             return false;
         }
         // An error is found again when the command is taken.
         self.next = self.next_head().ok().flatten();
-        self.next.as_ref().is_some_and(runs_script)
+        self.next
+            .as_ref()
+            .is_some_and(|head| runs_script(head) && self.fit(plain, head) == Fit::Plain)
     }
 
     fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {

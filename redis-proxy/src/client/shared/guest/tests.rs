@@ -2,6 +2,7 @@ use super::super::flights::tests::with_piece;
 use super::super::ready::Ready;
 use super::*;
 use crate::client::places::Places;
+use crate::client::seats::Seats;
 use crate::hold::{Early, Gate, Horizon, Round};
 use proptest::prelude::*;
 use redoubt_resp::reply::Value;
@@ -48,7 +49,7 @@ fn guest() -> Guest {
         waits_since: None,
         heard_at: None,
         names: Names::default(),
-        permit: Places::new(1).take().unwrap(),
+        permit: Places::new(1).take(Seats::new(1, 1).take()).unwrap(),
         scanner: RequestScanner::new(),
     }
 }

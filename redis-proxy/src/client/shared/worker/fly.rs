@@ -35,6 +35,7 @@ impl Worker {
         let stalled = self.poll_stall(cx, can_fly);
         let mut progress = false;
         if paused == Some(Kind::All) {
+            self.probed = false;
             self.wait_for_pause(cx);
             progress |= self.end_idle();
         } else if let Some(busy) = self.poll_busy(cx) {
@@ -256,7 +257,7 @@ impl Worker {
                 return self.defer(slot);
             }
             if let Some(waiting) = &mut scripts_wait
-                && guest.script_is_next()
+                && guest.script_is_next(&self.plain)
             {
                 return waiting.push(slot);
             }

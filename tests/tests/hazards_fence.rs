@@ -288,7 +288,9 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         Marker::new("pause_before_fence"),
         Marker::new("pause_before_attach"),
     );
-    let mut cluster = cluster_with(&[&fence, &attach], Vec::new()).await;
+    // The master will connect to the proxy too. On another thread, its refusal could end the failover before the client's fence.
+    let one_thread = vec![("proxy", "--threads=1".to_owned())];
+    let mut cluster = cluster_with(&[&fence, &attach], one_thread).await;
     let mut client = client_of(&cluster).await;
     let mut master = connect(cluster.port("master-1")).await;
     fence.hold();

@@ -176,6 +176,8 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
     let config = ConnectionManagerConfig::new()
         .set_push_sender(sender)
         .set_automatic_resubscription()
+        // By default, a manager whose first retry comes before the restart waits a minute for its second.
+        .set_max_delay(1000)
         .set_response_timeout(Duration::from_secs(30));
     let mut manager = ConnectionManager::new_with_config(client(port, true), config)
         .await

@@ -66,6 +66,10 @@ pub(crate) async fn compare(commands: &[(String, usize)], plain: u16, (proxy, ma
     let mut count = 0;
     for (name, words) in commands {
         let mut args: Vec<Vec<u8>> = name.split('|').map(|word| word.as_bytes().to_vec()).collect();
+        if name == "debug" {
+            // The table lists none of its subcommands, and the proxy refuses an unknown one.
+            args.push(b"help".to_vec());
+        }
         args.resize((*words).max(args.len()), b"1".to_vec());
         let is_unsaid = UNSAID.contains(&name.as_str()) || rules::left_out(name).is_some();
         if is_unsaid || rules::refused(&args).is_some() {

@@ -2,9 +2,12 @@
 //!
 //! Clients on one thread share flights, and the first thread also captures and commits, so it releases replies without waking
 //! another. Few clients are therefore fastest together. The threads are filled in order, up to `fill` clients each. After that a
-//! client goes to the thread with the fewest. It stays there until it disconnects.
+//! client goes to the thread with the least work. It stays there until it disconnects.
 
 use std::sync::Arc;
+
+/// Capturing and appending cost the first thread about as much as serving one in so many of all clients.
+const CAPTURE_PART: usize = 20;
 
 /// Counts the clients of each thread.
 pub(super) struct Seats {
@@ -24,15 +27,12 @@ impl Seats {
     }
 
     pub(super) fn take(&self) -> Seat {
-        // Threads with room tie, and the first of them wins.
-        let with_one_more = |thread: &&Arc<usize>| Arc::strong_count(thread).max(self.fill);
-        Seat(
-            self.threads
-                .iter()
-                .min_by_key(with_one_more)
-                .cloned()
-                .unwrap_or_default(),
-        )
+        let clients = |thread: &Arc<usize>| Arc::strong_count(thread) - 1;
+        let capture = self.threads.iter().map(clients).sum::<usize>() / CAPTURE_PART;
+        let load = |thread: &&Arc<usize>| clients(thread) + if ***thread == 0 { capture } else { 0 };
+        let with_room = self.threads.iter().find(|thread| clients(thread) < self.fill);
+        let thread = with_room.or_else(|| self.threads.iter().min_by_key(load));
+        Seat(thread.cloned().unwrap_or_default())
     }
 }
 
@@ -45,6 +45,14 @@ impl Seat {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_thread_that_captures_gets_fewer_clients() {
+        let seats = Seats::new(4, 64);
+        let taken: Vec<Seat> = (0..1000).map(|_| seats.take()).collect();
+        let clients = [0, 1, 2, 3].map(|thread| taken.iter().filter(|seat| seat.thread() == thread).count());
+        assert_eq!(clients, [214, 262, 262, 262]);
+    }
 
     #[test]
     fn threads_fill_in_order_and_then_evenly() {

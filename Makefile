@@ -83,7 +83,7 @@ help:
 	@echo 'make bench  compare with a stock Redis and with twemproxy: 5 minutes (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections: 20 minutes, and some 30 GB of disk in TMPDIR'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
-	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,100)'
+	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,200)'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
 	@echo 'make bench-bases   a fold, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'

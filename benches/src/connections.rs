@@ -19,8 +19,8 @@ const SPELL: Spell = Spell {
 };
 const KEYS: u64 = 100_000;
 const BYTES: usize = 100;
-/// Connections and files that a process has beside those of the clients, at most.
-const OTHER_FILES: usize = 100;
+/// Connections and files that a process has beside those of the clients, at most: enough for a proxy with eight threads.
+const OTHER_FILES: usize = 200;
 
 /// Runs it, and prints the table.
 ///

@@ -21,6 +21,10 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 /// What the address of a socket in the file system begins with.
 pub const UNIX: &str = "unix:";
 
+/// Connections that may wait to be accepted; `net.core.somaxconn` caps it. A client that finds the queue full tries again only after a
+/// second, and after a failover all clients connect at once. tokio's own 128 are too few for that.
+const LISTEN_BACKLOG: i32 = 65_535;
+
 /// The host of `host:port`, an IPv6 address without its brackets.
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -78,6 +82,8 @@ impl Net for RealNet {
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = TcpListener::bind(addr).await?;
+            // A second call only changes the backlog.
+            rustix::net::listen(&listener, LISTEN_BACKLOG)?;
             Ok(Box::new(RealListener(listener)) as Box<dyn Listener>)
         })
     }
@@ -104,5 +110,22 @@ impl Listener for RealListener {
 
     fn local_addr(&self) -> String {
         self.0.local_addr().map(|a| a.to_string()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn a_burst_of_clients_connects_before_any_is_accepted() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let burst = allowed.trim().parse::<usize>().unwrap().min(500);
+        let listener = RealNet.listen("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().parse().unwrap();
+        let connect = |_| std::net::TcpStream::connect_timeout(&address, Duration::from_secs(10));
+        let clients: io::Result<Vec<_>> = (0..burst).map(connect).collect();
+        assert_eq!(clients.unwrap().len(), burst);
     }
 }

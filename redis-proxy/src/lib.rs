@@ -33,6 +33,7 @@ pub mod pause;
 pub mod config;
 
 mod metrics;
+mod watched;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -11,11 +11,12 @@ pub use writes::Writes;
 
 use crate::session::Session;
 use crate::upstream::{OWN, ProveError, busy_is_no_answer, prove};
+use crate::watched::Watched;
 use redoubt_env::{Env, Task};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
-use std::future::{Future, pending};
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::Context;
@@ -195,8 +196,7 @@ type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub struct Watcher {
     env: Env,
     session: Arc<Session>,
-    paused: watch::Receiver<Option<Paused>>,
-    changed: Waiting,
+    paused: Watched<Option<Paused>>,
     /// The end that is awaited.
     end: Option<(BootTime, Waiting)>,
 }
@@ -204,11 +204,10 @@ pub struct Watcher {
 impl Watcher {
     /// Of this session's.
     pub fn new(session: Arc<Session>, env: Env) -> Self {
-        let paused = session.pause.paused.subscribe();
+        let paused = Watched::new(session.pause.paused.subscribe());
         Watcher {
             env,
             session,
-            changed: changed(paused.clone()),
             paused,
             end: None,
         }
@@ -216,12 +215,7 @@ impl Watcher {
 
     /// What is paused now. The task is woken when that changes. As long as it is not known what may write, all does.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Kind> {
-        while self.changed.as_mut().poll(cx).is_ready() {
-            // Seen, or the next wait would be for the same change.
-            self.paused.mark_unchanged();
-            self.changed = changed(self.paused.clone());
-        }
-        let Some(Paused { until, kind }) = *self.paused.borrow() else {
+        let Some(Paused { until, kind }) = self.paused.follow(cx) else {
             self.end = None;
             return None;
         };
@@ -250,15 +244,6 @@ impl Watcher {
     pub fn held_writes(&self, paused: Option<Kind>) -> Option<Arc<Writes>> {
         paused.and(self.session.pause.writes().cloned())
     }
-}
-
-fn changed(mut watched: watch::Receiver<Option<Paused>>) -> Waiting {
-    Box::pin(async move {
-        if watched.changed().await.is_err() {
-            // The session is gone, and with it whoever asks.
-            pending::<()>().await;
-        }
-    })
 }
 
 #[cfg(test)]

@@ -3,29 +3,27 @@
 //! When the session's [pressure](crate::pressure) allows it, by both of its bounds. Must not know a socket.
 
 use crate::session::Session;
-use std::future::{Future, pending};
+use crate::watched::Watched;
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tokio::sync::watch;
 
 type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// One client's turn.
 pub(super) struct Turn {
     session: Arc<Session>,
-    backpressure: watch::Receiver<bool>,
-    changed: Waiting,
+    backpressure: Watched<bool>,
     /// The next fence, once that is awaited.
     fence: Option<Waiting>,
 }
 
 impl Turn {
     pub(super) fn new(session: Arc<Session>) -> Self {
-        let backpressure = session.pressure.watch();
+        let backpressure = Watched::new(session.pressure.watch());
         Turn {
             session,
-            changed: changed(backpressure.clone()),
             backpressure,
             fence: None,
         }
@@ -33,12 +31,7 @@ impl Turn {
 
     /// Ready when requests may be passed on now. Otherwise the task is woken when that may have changed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.changed.as_mut().poll(cx).is_ready() {
-            // Seen, or the next wait would be for the same change.
-            self.backpressure.mark_unchanged();
-            self.changed = changed(self.backpressure.clone());
-        }
-        if *self.backpressure.borrow() {
+        if self.backpressure.follow(cx) {
             return Poll::Pending;
         }
         while !self.session.pressure.may_pass() {
@@ -49,15 +42,6 @@ impl Turn {
         }
         Poll::Ready(())
     }
-}
-
-fn changed(mut watched: watch::Receiver<bool>) -> Waiting {
-    Box::pin(async move {
-        if watched.changed().await.is_err() {
-            // The session is gone, and with it this connection.
-            pending::<()>().await;
-        }
-    })
 }
 
 async fn next_fence(session: Arc<Session>) {

@@ -13,7 +13,6 @@ mod fly;
 mod receive;
 mod serve;
 mod spare;
-mod watched;
 
 use super::allowance::Allowance;
 use super::flights::{Flights, Slot};
@@ -29,6 +28,7 @@ use crate::pause::{self, Writes};
 use crate::session::Session;
 use crate::upstream::Proven;
 use crate::upstream::fence::Patience;
+use crate::watched::Watched;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_env::{Task, planted};
@@ -44,7 +44,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use watched::Watched;
 
 type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 

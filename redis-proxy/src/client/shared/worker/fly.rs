@@ -38,7 +38,7 @@ impl Worker {
             self.probed = false;
             self.wait_for_pause(cx);
             progress |= self.end_idle();
-        } else if let Some(busy) = self.poll_busy(cx) {
+        } else if let Some(busy) = self.busy.follow(cx) {
             // Each once: who has more to say is listed again.
             for _ in 0..self.deferred.len() {
                 if let Some(slot) = self.deferred.pop_front() {
@@ -85,13 +85,6 @@ impl Worker {
             self.session.pressure.passed(self.outbound.len());
             self.send_fence();
         }
-    }
-
-    /// What the server says, while a script keeps it busy.
-    fn poll_busy(&mut self, cx: &mut Context<'_>) -> Option<Busy> {
-        let busy = self.busy.get();
-        self.busy.wake_on_change(cx);
-        busy
     }
 
     /// Answers what a client that is not listed any more has to say as the busy server does, which gets nothing of it: the

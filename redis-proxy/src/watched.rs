@@ -1,17 +1,17 @@
-//! A value of the session that the worker reads, and at times waits for.
+//! A value of the session that a hand-written `poll` reads, and at times waits for.
 
-use super::Waiting;
+use redoubt_env::net::BoxFuture;
 use std::task::Context;
 use tokio::sync::watch;
 
 /// A `watch` receiver that can be polled.
-pub(super) struct Watched<T> {
+pub(crate) struct Watched<T> {
     receiver: watch::Receiver<T>,
-    changed: Option<Waiting<()>>,
+    changed: Option<BoxFuture<'static, ()>>,
 }
 
 impl<T: Clone + Send + Sync + 'static> Watched<T> {
-    pub(super) fn new(receiver: watch::Receiver<T>) -> Self {
+    pub(crate) fn new(receiver: watch::Receiver<T>) -> Self {
         Watched {
             receiver,
             changed: None,
@@ -19,7 +19,7 @@ impl<T: Clone + Send + Sync + 'static> Watched<T> {
     }
 
     /// The current value.
-    pub(super) fn get(&mut self) -> T {
+    pub(crate) fn get(&mut self) -> T {
         let value = self.receiver.borrow_and_update();
         if value.has_changed() {
             self.changed = None;
@@ -27,11 +27,18 @@ impl<T: Clone + Send + Sync + 'static> Watched<T> {
         value.clone()
     }
 
+    /// The current value. The task is woken when it changes.
+    pub(crate) fn follow(&mut self, cx: &mut Context<'_>) -> T {
+        let value = self.get();
+        self.wake_on_change(cx);
+        value
+    }
+
     /// Wakes the task as soon as the value is newer than the last result of [`Watched::get`].
-    pub(super) fn wake_on_change(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn wake_on_change(&mut self, cx: &mut Context<'_>) {
         let changed = self.changed.get_or_insert_with(|| {
             let mut receiver = self.receiver.clone();
-            // The session has the sender, and outlives the worker.
+            // The session has the sender, and outlives whoever watches.
             Box::pin(async move { drop(receiver.changed().await) })
         });
         if changed.as_mut().poll(cx).is_ready() {

@@ -167,7 +167,8 @@ impl Redactor {
                     None if self.looks > 0 => known(&begun, peers).or_else(|| known_within(&begun, peers)),
                     None => None,
                 };
-                self.looks = self.looks.saturating_sub(1);
+                // The awaited answer may be within that of an EXEC, behind any number of these.
+                self.looks = self.looks.saturating_sub(u32::from(begun != b"+QUEUED\r\n"[..]));
                 match shown {
                     Some(shown) => out.extend_from_slice(&shown),
                     None => out.put(begun),

@@ -179,3 +179,18 @@ fn an_answer_within_a_transaction_is_shown_alike() {
     );
     assert_eq!(exec.show(b"-EXECABORT\r\n", &peers), None);
 }
+
+#[test]
+fn an_answer_without_a_number_is_found_behind_a_long_transaction() {
+    let (peers, _own) = peers();
+    let queued = "+QUEUED\r\n".repeat(2 * LOOKS as usize);
+    let answers = |replicas: &str| format!("{queued}*2\r\n*3\r\n$6\r\nmaster\r\n:9\r\n{replicas}:1\r\n");
+    let said = answers("*1\r\n*3\r\n$9\r\n127.0.0.1\r\n$4\r\n7001\r\n$1\r\n9\r\n");
+    let (mut redactor, mut frames, mut out) = (Redactor::default(), Vec::new(), BytesMut::new());
+    redactor.expect_any();
+    ReplyScanner::new()
+        .scan(said.as_bytes(), |frame| frames.push(frame))
+        .unwrap();
+    redactor.show(said.as_bytes(), &mut frames, 0, &peers, &mut out);
+    assert_eq!(out, answers("*0\r\n"));
+}

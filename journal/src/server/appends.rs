@@ -6,11 +6,15 @@ use crate::append::{AppendEntry, Command, Verdict};
 use crate::raft::{Node, Proposed};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, replid, v1};
-use redoubt_types::limits::{APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_ACCEPTED};
+use redoubt_types::limits::{APPEND_WINDOW_BYTES, APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_ACCEPTED};
 use redoubt_types::{Chain, Offset, WallTime};
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
+
+/// Bytes that one stream may have proposed and not had answered. A follower answers a heartbeat only after it has synced all entries before
+/// it, and a leader that waits too long for those answers refuses proposals.
+const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Answers each request once, in order.
 pub(super) fn answer(
@@ -20,12 +24,23 @@ pub(super) fn answer(
     // Proposed by one task, in the order of the stream; answered in the same order as verdicts come. The
     // bound between the two is also the bound on what one stream may have in flight.
     let (tx, rx) = mpsc::channel(2 * APPEND_WINDOW_ENTRIES);
+    let room = Arc::new(Semaphore::new(PROPOSED_BYTES_MAX));
     let proposing = node.env().clone().spawn(async move {
         // What can't be decoded can't be answered by its id: it ends the stream, with its reason, behind the
         // answers to all before it.
         while let Some(request) = requests.next().await {
             let (broken, step) = match request {
-                Ok(request) => (false, Ok((request.request_id, propose(&node, request).await))),
+                Ok(request) => {
+                    let bytes = request.entry.as_ref().map_or(0, |entry| entry.payload.len());
+                    let share = room
+                        .clone()
+                        .acquire_many_owned(bytes.min(PROPOSED_BYTES_MAX) as u32)
+                        .await;
+                    (
+                        false,
+                        Ok((request.request_id, propose(&node, request).await, share)),
+                    )
+                }
                 Err(status) => (true, Err(status)),
             };
             if tx.send(step).await.is_err() || broken {
@@ -35,7 +50,7 @@ pub(super) fn answer(
     });
     let answers = stream::unfold((rx, proposing), |(mut rx, proposing)| async move {
         let answer = match rx.recv().await? {
-            Ok((request_id, proposed)) => Ok(answered(request_id, proposed).await),
+            Ok((request_id, proposed, _share)) => Ok(answered(request_id, proposed).await),
             Err(status) => Err(status),
         };
         Some((answer, (rx, proposing)))

@@ -7,6 +7,7 @@ mod goals;
 mod latency;
 mod lineup;
 mod saturation;
+mod steps;
 mod throughput;
 
 use crate::load::{Load, Spell, Test};
@@ -35,6 +36,8 @@ enum Part {
     OneClient,
     /// The latency of clean GETs beside twemproxy, at 10,000 operations a second.
     Clean,
+    /// One client's latency step by step: the server, the proxy, one node, three nodes, and all of them.
+    Steps,
 }
 
 #[derive(clap::Args)]
@@ -85,7 +88,7 @@ impl Wanted {
             Part::Throughput | Part::RedisBenchmark => (&[Test::Get, Test::Set], &[50, 1000], &[1, 16]),
             Part::Large => (&[Test::Set], &[50, 1000], &[1, 16]),
             Part::Threads => (&[Test::Get, Test::Set], &[1000], &[1]),
-            Part::OneClient => (&[Test::Set], &[1], &[1]),
+            Part::OneClient | Part::Steps => (&[Test::Set], &[1], &[1]),
             Part::Clean => (&[Test::Clean], &[50, 1000], &[1]),
         };
         let bytes = if part == Part::Large { 4096 } else { SMALL_BYTES };
@@ -132,6 +135,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
             Part::Threads => saturation::run(&wanted, &mut goals).await?,
             Part::OneClient => latency::one_client(&wanted, &mut goals).await?,
             Part::Clean => latency::clean_reads(&wanted, &mut goals).await?,
+            Part::Steps => steps::run(&wanted).await?,
         }
     }
     goals.print();

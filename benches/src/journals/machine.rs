@@ -1,9 +1,8 @@
 //! How busy some processes and the whole machine are, and whether the machine has room for more.
 
 use crate::cpu;
-use std::collections::BTreeMap;
+use crate::threads::{Threads, sum};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Idle processes may take this much of the machine. The busy journals need the rest.
@@ -25,18 +24,18 @@ pub(super) struct Activity {
 pub(super) async fn watch(pids: &[u32], period: Duration) -> Activity {
     let processes: Vec<(String, u32)> = pids.iter().map(|pid| (pid.to_string(), *pid)).collect();
     let cpu_seconds = || cpu::times(&processes).values().sum::<f64>();
-    let switched = switches(pids);
+    let before = Threads::of(&processes);
     let (began, used, flushed, (idle, total)) = (Instant::now(), cpu_seconds(), flushes(), ticks());
     tokio::time::sleep(period).await;
     let (seconds, (idle_now, total_now)) = (began.elapsed().as_secs_f64(), ticks());
-    let since = |(thread, now): (PathBuf, u64)| now.saturating_sub(*switched.get(&thread).unwrap_or(&0));
+    let threads = Threads::of(&processes).per_operation(&before, 1);
     Activity {
         cpu_percent: 100.0 * (cpu_seconds() - used) / seconds,
         machine_percent: 100.0 * (1.0 - (idle_now - idle) / (total_now - total)),
         flushes_per_second: flushes()
             .zip(flushed)
             .map(|(now, before)| (now - before) / seconds),
-        switches_per_second: switches(pids).into_iter().map(since).sum::<u64>() as f64 / seconds,
+        switches_per_second: sum(&threads, "", |t| t.switches) / seconds,
     }
 }
 
@@ -82,21 +81,6 @@ fn field(text: &str, name: &str) -> u64 {
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
         .unwrap_or(0)
-}
-
-/// Context switches so far, by thread.
-fn switches(pids: &[u32]) -> BTreeMap<PathBuf, u64> {
-    let threads = pids
-        .iter()
-        .flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")).expect("the node runs"));
-    let count = |thread: std::fs::DirEntry| {
-        let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
-        Some((
-            thread.path(),
-            field(&status, "voluntary_ctxt_switches:") + field(&status, "nonvoluntary_ctxt_switches:"),
-        ))
-    };
-    threads.flatten().filter_map(count).collect()
 }
 
 /// The machine's idle and total clock ticks so far. Waiting for the disk counts as idle.

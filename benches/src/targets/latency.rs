@@ -15,7 +15,7 @@ const SET_MULTIPLE_MAX: f64 = 1.3;
 /// The goal for the p99 of clean GETs, beyond twemproxy's.
 const CLEAN_LATER_US_MAX: f64 = 100.0;
 /// What the generator's SET adds to its value in the replication stream.
-const SET_OVERHEAD_BYTES: usize = 44;
+pub(super) const SET_OVERHEAD_BYTES: usize = 44;
 
 pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     let mut bare = Bare::start(free_base()).await;

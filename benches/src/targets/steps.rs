@@ -1,0 +1,63 @@
+//! Where a lone client's SET spends its time. Each step is measured from outside, on a system that has only that part of the path.
+
+use super::latency::SET_OVERHEAD_BYTES;
+use super::lineup::measure;
+use super::{Part, Wanted, median};
+use crate::load::{Load, Test, ms};
+use crate::nodes::{Nodes, drive, entry};
+use crate::stock::{Kind, System, markdown};
+use redoubt_tests::free_base;
+
+pub(super) async fn run(wanted: &Wanted) -> Result<(), String> {
+    let (mut plain, mut redoubt) = (
+        System::start(Kind::Stock).await,
+        System::start(Kind::Shared).await,
+    );
+    let (one, three) = (
+        Nodes::start(1, free_base()).await,
+        Nodes::start(3, free_base()).await,
+    );
+    let (mut to_one, mut to_three) = (one.writer().await, three.writer().await);
+    for set in wanted.loads(Part::Steps) {
+        eprintln!("measuring the steps of {}", set.name());
+        let get = Load {
+            test: Test::Get,
+            ..set
+        };
+        let (spell, payload) = (wanted.spell(set), entry(set.bytes + SET_OVERHEAD_BYTES));
+        let is_over = |_, passed| passed >= wanted.seconds;
+        let mut rounds = Vec::new();
+        for _ in 0..wanted.rounds.get() {
+            rounds.push([
+                ms(&measure(&mut plain, set, spell).await?.sets, 0.5),
+                ms(&measure(&mut redoubt, get, spell).await?.gets, 0.5),
+                drive(&mut to_one, &payload, 1, is_over).await.p50_ms,
+                drive(&mut to_three, &payload, 1, is_over).await.p50_ms,
+                ms(&measure(&mut redoubt, set, spell).await?.sets, 0.5),
+            ]);
+        }
+        let [server, proxied, alone, quorum, whole] =
+            std::array::from_fn(|step| median(rounds.clone(), |round| round[step])[step]);
+        let mut table = markdown(["step", "ms", "measured as"]);
+        for (step, ms, method) in [
+            ("client and server", server, "a SET on a plain server"),
+            (
+                "proxy and barrier",
+                proxied - server,
+                "a GET through Redoubt, less the above",
+            ),
+            ("leader and its sync", alone, "an append to a journal of one node"),
+            (
+                "replication",
+                quorum - alone,
+                "an append to three nodes, less the above",
+            ),
+            ("capture and release", whole - proxied - quorum, "the rest"),
+            ("all", whole, "a SET through Redoubt"),
+        ] {
+            table.add_row([step, &format!("{ms:.3}"), method]);
+        }
+        println!("One client's median latency, step by step:\n\n{table}\n");
+    }
+    Ok(())
+}

@@ -10,7 +10,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend};
 use redoubt_env::Env;
-use redoubt_types::Offset;
+use redoubt_types::{Epoch, Offset};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
@@ -187,11 +187,32 @@ pub struct Progress {
     pub(super) applied_end: u64,
 }
 
+/// What those who watch the writer wait for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriterSummary {
+    epoch: Option<Epoch>,
+    is_released: bool,
+    session: Option<(Epoch, Offset)>,
+}
+
+impl WriterSummary {
+    /// As of `state`.
+    pub fn of(state: &JournalState) -> Self {
+        let writer = state.admission.writer();
+        WriterSummary {
+            epoch: writer.map(|w| w.epoch),
+            is_released: writer.is_some_and(|w| w.released),
+            session: state.admission.session().map(|s| (s.epoch, s.at)),
+        }
+    }
+}
+
 /// The state, shared by the machine, which writes, and the servers, which read.
 #[derive(Clone)]
 pub(super) struct Machine {
     state: Arc<Mutex<JournalState>>,
     progress: watch::Sender<Progress>,
+    pub(super) writer: watch::Sender<WriterSummary>,
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     snapshots: Arc<Mutex<Snapshots>>,
     /// Keeps the checkpoints.
@@ -218,6 +239,7 @@ impl Machine {
             snapshots: Arc::new(Mutex::new(snapshots)),
             state: Arc::new(Mutex::new(state)),
             progress: watch::Sender::new(Progress::default()),
+            writer: watch::Sender::default(),
             catalog: watch::Sender::default(),
             storage,
             env,
@@ -254,6 +276,9 @@ impl Machine {
             if !Arc::ptr_eq(&self.catalog.borrow(), &state.catalog) {
                 self.catalog.send_replace(state.catalog.clone());
             }
+            let writer = WriterSummary::of(&state);
+            self.writer
+                .send_if_modified(|was| std::mem::replace(was, writer) != writer);
             Progress {
                 tail: state.admission.position().tail,
                 replids: state.admission.lineage().map_or(0, |l| l.len()),

@@ -41,7 +41,7 @@ pub(crate) use checkpoint::fuzz as fuzz_checkpoint;
 pub(crate) use checkpoint::{admission_at, event_to};
 pub use condition::Condition;
 pub use config::{MetadataStore, NodeConfig, NodeError, ProposeError};
-pub use machine::{JournalState, Progress};
+pub use machine::{JournalState, Progress, WriterSummary};
 pub use member::{Change, Changing, MEMBERS_MAX, Standing};
 pub(crate) use network::said;
 pub use node::Node;

@@ -210,6 +210,11 @@ impl Node {
         self.machine.progress()
     }
 
+    /// Tells of every change of the writer or its session. Appends and renewals are none.
+    pub fn writer_changes(&self) -> watch::Receiver<super::WriterSummary> {
+        self.machine.writer.subscribe()
+    }
+
     /// Log records from `start` to before `end`, as many as fit into `max_bytes`, at least one.
     ///
     /// # Errors

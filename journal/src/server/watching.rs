@@ -1,48 +1,34 @@
 //! Who writes, and what became of those who did: told to whoever watches.
 
 use super::answer::{self, not_proposed};
-use crate::raft::{Node, event_to};
+use crate::raft::{Node, WriterSummary, event_to};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::v1;
+use redoubt_types::BootTime;
 use redoubt_types::limits::TAIL_MARK_EVERY;
-use redoubt_types::{BootTime, Epoch, Offset};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tonic::Status;
 
-/// What of the writer is worth telling.
-type Seen = (Option<Epoch>, bool, Option<(Epoch, Offset)>);
-
 /// Somebody who watches the writer.
 struct Watch {
     node: Arc<Node>,
-    told: Option<Seen>,
+    told: Option<WriterSummary>,
     /// When a quorum is asked again whether this node knows of all.
     due: BootTime,
     is_over: bool,
 }
 
 impl Watch {
-    fn seen(&self) -> Seen {
-        let state = self.node.state();
-        let writer = state.admission.writer();
-        let session = state.admission.session().map(|s| (s.epoch, s.at));
-        (
-            writer.map(|w| w.epoch),
-            writer.is_some_and(|w| w.released),
-            session,
-        )
-    }
-
     /// What is told next: `None` once all is said.
     async fn next(&mut self) -> Option<v1::watch_writer_response::Event> {
         use v1::watch_writer_response::Event;
         if self.is_over {
             return None;
         }
-        let mut progress = self.node.progress();
+        let mut changes = self.node.writer_changes();
         loop {
-            progress.mark_unchanged();
+            changes.mark_unchanged();
             let now = self.node.env().now();
             // The first word too: whoever hears it may send clients there.
             let is_due = now >= self.due;
@@ -50,7 +36,7 @@ impl Watch {
                 self.is_over = true;
                 return Some(Event::Refused(not_proposed(error)));
             }
-            let seen = self.seen();
+            let seen = WriterSummary::of(&self.node.state());
             if is_due || self.told != Some(seen) {
                 if is_due {
                     self.due = now.plus(TAIL_MARK_EVERY);
@@ -61,7 +47,7 @@ impl Watch {
                 return Some(Event::Writer(answer::writer(writer, session, None)));
             }
             let wait = self.due.since(now);
-            let changed = self.node.env().timeout(wait, progress.changed()).await;
+            let changed = self.node.env().timeout(wait, changes.changed()).await;
             if changed.is_ok_and(|alive| alive.is_err()) {
                 return None;
             }

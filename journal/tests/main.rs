@@ -11,4 +11,5 @@ mod cluster;
 mod failed_disk;
 mod power_cut;
 mod quorum;
+mod replication;
 mod standard;

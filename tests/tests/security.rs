@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use time::OffsetDateTime;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -37,6 +38,22 @@ async fn refused(cluster: &DevCluster, tls: &ClusterTls) -> String {
     let asked = client(cluster.endpoints(), tls);
     let refused = asked.describe(Duration::from_secs(2)).await;
     refused.expect_err("a stranger was answered").to_string()
+}
+
+/// Whether the node lets whoever shows `tls` send it entries in frames.
+async fn takes_frames(node: &str, tls: &ClusterTls) -> bool {
+    const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
+    let env = tls.towards_nodes(&Env::real()).unwrap();
+    let mut conn = env.net_to_nodes().connect(node).await.unwrap();
+    conn.write_all(GREETING).await.unwrap();
+    let mut said = Vec::new();
+    while let Ok(byte) = conn.read_u8().await {
+        said.push(byte);
+        if said.ends_with(GREETING) {
+            return true;
+        }
+    }
+    false
 }
 
 async fn certs(dir: &Path, args: &[&str]) {
@@ -107,6 +124,11 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     assert!(code != 0 && said.contains("the role admin"), "{said}");
     let (code, said) = redoubt(&cluster.certificate("admin"), &compact).await;
     assert_eq!(code, 0, "{said}");
+
+    for (whose, is_node) in [("node", true), ("cell", false), ("reporting", false)] {
+        let taken = takes_frames(&cluster.endpoints()[0], &certificate(&dir, whose)).await;
+        assert_eq!(taken, is_node, "{whose}");
+    }
 
     let why = refused(&cluster, &ClusterTls::default()).await;
     assert!(!why.is_empty());

@@ -12,16 +12,17 @@
 //! A leg on the shared connection ends before it has carried more than [`LIGHT_BYTES`]. A leg begins only once the previous one is
 //! answered in full, so requests and answers keep their order.
 
+use super::frames::Messages;
 use super::peers::Peers;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use redoubt_env::Env;
 use redoubt_proto::v1::{RaftAppendRequest, RaftAppendResponse};
 use redoubt_types::BootTime;
-use redoubt_types::limits::{GRPC_CONNECTION_WINDOW_BYTES, JOURNALS_MAX, RPC_DEADLINE};
+use redoubt_types::limits::{GRPC_CONNECTION_WINDOW_BYTES, JOURNALS_MAX};
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 /// Traffic is light if a [`PERIOD`] has no more bytes than this.
 const LIGHT_BYTES: usize = 32 * 1024;
@@ -73,7 +74,7 @@ struct Legs<A> {
     address: A,
     /// Sent by the present leg when it ends. Dropped when there are no more requests.
     remainder: oneshot::Receiver<Remainder>,
-    answers: Option<Streaming<RaftAppendResponse>>,
+    answers: Option<Messages<RaftAppendResponse>>,
 }
 
 /// Sends `requests` to the peer that is at `address` by then, and yields its answers. An error is the last item.
@@ -108,9 +109,10 @@ impl<A: Fn() -> String> Legs<A> {
             if let Some(answers) = &mut self.answers {
                 match self
                     .env
-                    .timeout(SILENCE_MAX, answers.message())
+                    .timeout(SILENCE_MAX, answers.next())
                     .await
-                    .map_err(late)??
+                    .map_err(late)?
+                    .transpose()?
                 {
                     Some(answer) => return Ok(Some(answer)),
                     None => self.answers = None,
@@ -134,10 +136,7 @@ impl<A: Fn() -> String> Legs<A> {
                 since: self.env.now(),
                 bytes,
             };
-            let mut peer = match meter.is_dedicated {
-                true => self.peers.dedicated(&(self.address)()),
-                false => self.peers.at(&(self.address)()),
-            };
+            let (is_dedicated, address) = (meter.is_dedicated, (self.address)());
             let (leave, remainder) = oneshot::channel();
             self.remainder = remainder;
             let leg = Leg {
@@ -146,18 +145,17 @@ impl<A: Fn() -> String> Legs<A> {
                 later,
                 leave,
             };
-            let call = peer.append_entries(
-                stream::iter([first])
-                    .chain(stream::unfold(leg, Leg::request))
-                    .fuse(),
-            );
-            self.answers = Some(
-                self.env
-                    .timeout(RPC_DEADLINE, call)
-                    .await
-                    .map_err(late)??
-                    .into_inner(),
-            );
+            let requests = stream::iter([first])
+                .chain(stream::unfold(leg, Leg::request))
+                .fuse();
+            self.answers = Some(match is_dedicated {
+                true => self.peers.replicate(&address, requests).await?,
+                false => {
+                    self.peers
+                        .append_entries(self.peers.at(&address), requests)
+                        .await?
+                }
+            });
         }
     }
 }

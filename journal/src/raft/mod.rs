@@ -12,6 +12,7 @@ mod coalesce;
 mod condition;
 mod config;
 mod fetch;
+pub(crate) mod frames;
 mod legs;
 mod log_store;
 mod machine;

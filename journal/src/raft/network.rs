@@ -25,7 +25,6 @@ use openraft::{AnyError, OptionalSend};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_client::RaftClient;
-use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, NodeId};
 use std::error::Error;
 use std::future::Future;
@@ -72,9 +71,6 @@ pub(super) struct Connection {
     progress: watch::Receiver<Progress>,
 }
 
-/// How long a peer may take to take a stream of entries. More than a heartbeat: the first batch may be large,
-/// and the peer may be at something else.
-const STREAM_DEADLINE: Duration = RPC_DEADLINE;
 /// Pause after a first failed attempt; it doubles. openraft by itself tries an unreachable peer again
 /// without any.
 const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -338,7 +334,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<
         's,
         Result<
@@ -361,17 +357,15 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let requests = pace
                 .apply(self.env.clone(), pause, coalesced(self.env.clone(), input))
                 .map(move |rpc| append_to_wire(&envelope, life, &rpc));
+            let (addresses, target, listed) = (self.addresses.clone(), self.target, self.address.clone());
+            let address = move || addresses.book().of(target, &listed);
             let answers = if self.is_named {
-                let (addresses, target, listed) = (self.addresses.clone(), self.target, self.address.clone());
-                let address = move || addresses.book().of(target, &listed);
                 in_legs(self.env.clone(), self.peers.clone(), address, requests.boxed()).boxed()
             } else {
-                let mut client = self.client();
-                let call = client.append_entries(requests);
-                let limit = STREAM_DEADLINE.max(option.hard_ttl());
-                self.deadline(RPCTypes::AppendEntries, limit, call).await?.boxed()
+                let (peers, peer) = (self.peers.clone(), self.client());
+                peers.probe_then_replicate(peer, address(), requests.boxed())
             };
-            let (conditions, env, target) = (self.conditions.clone(), self.env.clone(), self.target);
+            let (conditions, env) = (self.conditions.clone(), self.env.clone());
             let results = answers.map(move |answer| match answer {
                 Ok(answer) => {
                     let condition = Condition::from_wire(answer.condition);

@@ -1,12 +1,21 @@
 //! Connections to other nodes.
 
-use crate::server::channel;
+use super::frames::{self, Messages};
+use crate::server::{channel, connect};
+use futures_util::TryFutureExt;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use redoubt_env::Env;
+use redoubt_env::net::BoxFuture;
 use redoubt_proto::v1::raft_client::RaftClient;
-use redoubt_types::limits::GRPC_MESSAGE_BYTES_MAX;
+use redoubt_proto::v1::{RaftAppendRequest, RaftAppendResponse};
+use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, RPC_DEADLINE};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tonic::Status;
 use tonic::transport::Channel;
+
+/// A call's answers, once the peer has taken it.
+type Answers = Result<Messages<RaftAppendResponse>, Status>;
 
 /// One connection to each address, made when it is first used and again when it breaks. Clones share the connections.
 #[derive(Clone)]
@@ -38,6 +47,67 @@ impl Peers {
     /// The peer at `address`, over a new connection that closes when its last user is gone.
     pub(super) fn dedicated(&self, address: &str) -> RaftClient<Channel> {
         raft_client(channel(&self.env, address))
+    }
+
+    /// Sends the first of `requests` to `peer` by gRPC. Once that is answered, the rest go as in [`Peers::replicate`].
+    ///
+    /// A heartbeat is a stream of one request. So is each of the probes by which a new leader finds the end of a follower's log, and
+    /// nothing commits before the last of them. A handshake for each would lengthen every failover.
+    pub(super) fn probe_then_replicate(
+        self,
+        peer: RaftClient<Channel>,
+        address: String,
+        mut requests: BoxStream<'static, RaftAppendRequest>,
+    ) -> Messages<RaftAppendResponse> {
+        let answers = async move {
+            let Some(first) = requests.next().await else {
+                return Ok(stream::empty().boxed());
+            };
+            let answer = self.append_entries(peer, stream::iter([first])).await?;
+            let rest = async move {
+                let Some(second) = requests.next().await else {
+                    return Ok(stream::empty().boxed());
+                };
+                self.replicate(&address, stream::iter([second]).chain(requests))
+                    .await
+            };
+            Ok(answer.chain(rest.try_flatten_stream()).boxed())
+        };
+        answers.try_flatten_stream().boxed()
+    }
+
+    /// Streams `requests` to the peer at `address` over a new connection: in frames, or by gRPC if the peer takes none.
+    pub(super) fn replicate<'a>(
+        &'a self,
+        address: &'a str,
+        requests: impl Stream<Item = RaftAppendRequest> + Send + 'static,
+    ) -> BoxFuture<'a, Answers> {
+        Box::pin(async move {
+            let connected = connect(&self.env, address).await;
+            let mut conn = connected.map_err(|error| Status::unavailable(error.to_string()))?;
+            let greeted = self.env.timeout(RPC_DEADLINE, frames::greet(&mut conn)).await;
+            match greeted.map_err(std::io::Error::other).flatten() {
+                Ok(()) => return Ok(frames::call(&self.env, conn, requests)),
+                Err(error) => {
+                    tracing::debug!(address, %error, "a peer takes no frames, and gets its entries by gRPC")
+                }
+            }
+            drop(conn);
+            self.append_entries(self.dedicated(address), requests).await
+        })
+    }
+
+    /// Streams `requests` to `peer` by gRPC.
+    pub(super) fn append_entries(
+        &self,
+        mut peer: RaftClient<Channel>,
+        requests: impl Stream<Item = RaftAppendRequest> + Send + 'static,
+    ) -> BoxFuture<'_, Answers> {
+        Box::pin(async move {
+            let call = self.env.timeout(RPC_DEADLINE, peer.append_entries(requests));
+            let answers = call.await.map_err(|late| Status::unavailable(late.to_string()))?;
+            Ok(answers?.into_inner().boxed())
+        })
     }
 
     /// Makes later calls use a new connection.

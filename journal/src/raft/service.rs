@@ -2,6 +2,7 @@
 
 use super::checkpoint::Checkpoint;
 use super::condition::Condition;
+use super::frames::Messages;
 use super::machine::snapshot_of;
 use super::node::Node;
 use super::read_index::of_core;
@@ -90,8 +91,8 @@ impl RaftService {
     pub(crate) fn replicate(
         &self,
         first: v1::RaftAppendRequest,
-        requests: Streaming<v1::RaftAppendRequest>,
-    ) -> BoxStream<'static, Result<v1::RaftAppendResponse, Status>> {
+        requests: Messages<v1::RaftAppendRequest>,
+    ) -> Messages<v1::RaftAppendResponse> {
         let raft = match self.node.meant_for_us(first.envelope.as_ref()) {
             Ok(raft) => raft,
             Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
@@ -192,7 +193,7 @@ impl Raft for RaftService {
         let Some(first) = requests.message().await? else {
             return Ok(Response::new(stream::empty().boxed()));
         };
-        Ok(Response::new(self.replicate(first, requests)))
+        Ok(Response::new(self.replicate(first, requests.boxed())))
     }
 
     async fn vote(

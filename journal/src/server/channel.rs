@@ -2,6 +2,7 @@
 
 use super::gate::Accepted;
 use super::quota::Peer;
+use crate::raft::frames;
 use futures_util::FutureExt;
 use hyper_util::rt::TokioIo;
 use redoubt_env::Env;
@@ -15,24 +16,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
+
+/// Connects to the peer at `address`.
+pub(crate) async fn connect(env: &Env, address: &str) -> io::Result<Box<dyn Conn>> {
+    let connected = env.timeout(RPC_DEADLINE, env.net_to_nodes().connect(address));
+    connected
+        .await
+        .map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))?
+}
 
 /// A channel to a peer at `address` (`host:port`), connected when it is first used, and again when it breaks.
 pub(crate) fn channel(env: &Env, address: &str) -> Channel {
     let (env, address) = (env.clone(), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {
         let (env, address) = (env.clone(), address.clone());
-        async move {
-            match env
-                .timeout(RPC_DEADLINE, env.net_to_nodes().connect(&address))
-                .await
-            {
-                Ok(connected) => connected.map(TokioIo::new),
-                Err(elapsed) => Err(io::Error::new(io::ErrorKind::TimedOut, elapsed)),
-            }
-        }
+        async move { connect(&env, &address).await.map(TokioIo::new) }
     });
     Endpoint::from_static("http://peer")
         .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
@@ -46,6 +47,7 @@ pub(crate) fn channel(env: &Env, address: &str) -> Channel {
 
 /// Bytes that every HTTP/2 client begins with: the preface, and the head of its settings.
 const GREETING_BYTES: usize = 24 + 9;
+const _: () = assert!(GREETING_BYTES <= frames::GREETING.len());
 
 /// An accepted connection, which breaks when the life that it was accepted in is over: the server's tasks outlive the server,
 /// and would go on to answer for a node that has ended. It also breaks when its other side does not begin: HTTP/2 asks only
@@ -55,6 +57,15 @@ pub(super) struct Incoming {
     peer: Arc<Peer>,
     over: BoxFuture<'static, ()>,
     greeting: Option<Greeting>,
+    /// Where the connection goes if its first byte says so. `None` after that byte.
+    to_frames: Option<mpsc::Sender<Framed>>,
+}
+
+/// A connection that was taken away from gRPC, because it begins like the greeting of [`frames`].
+pub(super) struct Framed {
+    pub(super) conn: Incoming,
+    /// What was read from it already.
+    pub(super) first_bytes: Vec<u8>,
 }
 
 /// A greeting that is not whole yet.
@@ -65,7 +76,12 @@ struct Greeting {
 
 impl Incoming {
     /// `life` is over when its sender is dropped.
-    pub(super) fn new(env: &Env, accepted: Accepted, mut life: watch::Receiver<()>) -> Self {
+    pub(super) fn new(
+        env: &Env,
+        accepted: Accepted,
+        mut life: watch::Receiver<()>,
+        to_frames: mpsc::Sender<Framed>,
+    ) -> Self {
         let Accepted {
             conn,
             peer,
@@ -80,7 +96,20 @@ impl Incoming {
             peer,
             over,
             greeting: Some(Greeting { bytes: 0, late }),
+            to_frames: Some(to_frames),
         }
+    }
+
+    /// Takes the connection out, and leaves a broken one behind.
+    fn take(&mut self) -> Incoming {
+        let broken = Incoming {
+            conn: Box::new(tokio::io::empty()),
+            peer: self.peer.clone(),
+            over: Box::pin(std::future::ready(())),
+            greeting: None,
+            to_frames: None,
+        };
+        std::mem::replace(self, broken)
     }
 }
 
@@ -111,6 +140,16 @@ impl AsyncRead for Incoming {
             } else if greeting.late.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
+        }
+        if let Some(&first) = buf.filled().get(before)
+            && let Some(to_frames) = self.to_frames.take()
+            && first == frames::GREETING[0]
+        {
+            let (conn, first_bytes) = (self.take(), buf.filled()[before..].to_vec());
+            buf.set_filled(before);
+            // Without room the connection closes, and the leader tries gRPC.
+            drop(to_frames.try_send(Framed { conn, first_bytes }));
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         read
     }

@@ -89,6 +89,11 @@ impl Gate {
     pub(super) fn new(env: &Env) -> Self {
         Gate(PacedLog::new(env))
     }
+
+    /// Decides about a call of the method at `path` that does not come by gRPC.
+    pub(super) fn admit(&self, peer: &Arc<Peer>, path: &str) -> Result<Access, Status> {
+        admit(peer, path, &self.0)
+    }
 }
 
 impl<S> Layer<S> for Gate {
@@ -162,12 +167,8 @@ impl Access {
     }
 }
 
-fn admit<B>(request: &Request<B>, paced: &PacedLog) -> Result<Access, Status> {
-    let peer = request
-        .extensions()
-        .get::<Arc<Peer>>()
-        .ok_or_else(unknown_caller)?;
-    let (path, needed) = (request.uri().path(), needed(request.uri().path()));
+fn admit(peer: &Arc<Peer>, path: &str, paced: &PacedLog) -> Result<Access, Status> {
+    let needed = needed(path);
     let method = path.rsplit('/').next().unwrap_or_default();
     let access = Access {
         peer: peer.clone(),
@@ -200,7 +201,8 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        match admit(&request, &self.paced) {
+        let peer = request.extensions().get().ok_or_else(unknown_caller);
+        match peer.and_then(|peer| admit(peer, request.uri().path(), &self.paced)) {
             Err(refusal) => Either::Left(ready(Ok(refusal.into_http()))),
             Ok(access) => {
                 request.extensions_mut().insert(access);

@@ -1,26 +1,31 @@
-//! The node's one gRPC port.
+//! The node's one port. It serves gRPC, and [`frames`] to a leader that opens with their greeting.
 
-use super::channel::Incoming;
+use super::channel::{Framed, Incoming};
 use super::gate::{Door, Gate};
 use super::host::Host;
 use super::route::Router;
 use super::standard;
-use crate::raft::{NodeConfig, NodeError};
-use futures_util::stream::{self, Stream};
+use crate::raft::{NodeConfig, NodeError, frames};
+use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::{FutureExt, TryFutureExt};
 use redoubt_env::Env;
 use redoubt_proto::v1::catalog_server::CatalogServer;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
 use redoubt_proto::v1::journal_server::JournalServer;
 use redoubt_proto::v1::raft_server::RaftServer;
+use redoubt_security::limits::LOBBY_MAX;
 use redoubt_types::limits::{
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES,
 };
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
+use tonic::transport::server::Connected;
 use tower::layer::util::{Identity, Stack};
 
 /// How long a connection may be silent before its other side is asked whether it is there.
@@ -51,10 +56,11 @@ fn incoming(
     env: &Env,
     listener: Door,
     life: watch::Receiver<()>,
+    to_frames: mpsc::Sender<Framed>,
 ) -> impl Stream<Item = io::Result<Incoming>> + use<> {
     stream::unfold(
-        (env.clone(), listener, life),
-        |(env, mut listener, life)| async move {
+        (env.clone(), listener, life, to_frames),
+        |(env, mut listener, life, to_frames)| async move {
             let mut failures: u32 = 0;
             let conn = loop {
                 match listener.accept().await {
@@ -72,12 +78,37 @@ fn incoming(
                     }
                 }
             };
-            Some((Ok(Incoming::new(&env, conn, life.clone())), (env, listener, life)))
+            let conn = Incoming::new(&env, conn, life.clone(), to_frames.clone());
+            Some((Ok(conn), (env, listener, life, to_frames)))
         },
     )
 }
 
-fn server(env: &Env) -> Server<Stack<Gate, Identity>> {
+/// Answers a leader's entries under the same rules as gRPC's `AppendEntries`.
+async fn serve_frames(framed: Framed, gate: Gate, router: Router) {
+    let Framed {
+        mut conn,
+        first_bytes,
+    } = framed;
+    let (env, peer) = (router.0.env.clone(), conn.connect_info());
+    let served = async {
+        frames::expect_greeting(first_bytes.as_slice().chain(&mut conn)).await?;
+        // A refused leader tries gRPC, and hears the reason there.
+        gate.admit(&peer, "/redoubt.v1.Raft/AppendEntries")
+            .map_err(io::Error::other)?;
+        let answer = |requests| {
+            async move { router.replicate(requests).await }
+                .try_flatten_stream()
+                .boxed()
+        };
+        frames::serve(&env, conn, answer).await
+    };
+    if let Err(error) = served.await {
+        tracing::debug!(peer = peer.address, %error, "a connection for frames failed");
+    }
+}
+
+fn server(gate: Gate) -> Server<Stack<Gate, Identity>> {
     Server::builder()
         .http2_keepalive_interval(Some(SILENCE_MAX))
         .http2_keepalive_timeout(Some(PING_DEADLINE))
@@ -87,7 +118,7 @@ fn server(env: &Env) -> Server<Stack<Gate, Identity>> {
         .max_concurrent_streams(CALLS_MAX)
         // A leader cancels its question to one follower once another has answered. With many journals a slow node finds many such calls.
         .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
-        .layer(Gate::new(env))
+        .layer(gate)
 }
 
 /// Serves all journals. Dropping the future breaks all connections.
@@ -99,7 +130,14 @@ pub(super) async fn serve(
     let router = Router(host.clone());
     let (health, _telling) = standard::health(host);
     let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    server(&host.env)
+    let (gate, (to_frames, framed)) = (Gate::new(&host.env), mpsc::channel(LOBBY_MAX));
+    // The lobby and the quotas bound their number.
+    let frames = ReceiverStream::new(framed).for_each_concurrent(None, |framed| {
+        host.env
+            .spawn(serve_frames(framed, gate.clone(), router.clone()))
+            .map(drop)
+    });
+    let grpc = server(gate.clone())
         .add_service(health)
         .add_service(standard::reflection()?)
         .add_service(standard::older_reflection()?)
@@ -107,8 +145,11 @@ pub(super) async fn serve(
         .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(CatalogServer::new(router.clone()))
-        .add_service(GroupsServer::new(router))
-        .serve_with_incoming(incoming(&host.env, listener, life))
-        .await?;
-    Ok(())
+        .add_service(GroupsServer::new(router.clone()))
+        .serve_with_incoming(incoming(&host.env, listener, life, to_frames));
+    tokio::select! {
+        biased; // the other ends only after it
+        served = grpc => Ok(served?),
+        () = frames => Ok(()),
+    }
 }

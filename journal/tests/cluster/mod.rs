@@ -162,7 +162,10 @@ impl Trio {
     }
 
     pub async fn start_with(retention: Retention) -> Trio {
-        let env = Env::real();
+        Self::start_in(Env::real(), retention).await
+    }
+
+    pub async fn start_in(env: Env, retention: Retention) -> Trio {
         let mut trio = Trio {
             env: env.clone(),
             nodes: Vec::new(),

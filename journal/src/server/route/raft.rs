@@ -1,18 +1,31 @@
 //! `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
 
 use super::{Answer, Answers, Router};
+use crate::raft::frames::Messages;
 use crate::server::host::{CopyState, Slot};
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;
 use std::sync::Arc;
-use tonic::{Request, Response, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
 impl Router {
     pub(super) fn addressee(&self, envelope: Option<&v1::RaftEnvelope>) -> Arc<Slot> {
         self.0
             .of_cluster(envelope.map_or("", |envelope| &envelope.cluster_id))
+    }
+
+    /// Answers a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
+    pub(in crate::server) async fn replicate(
+        &self,
+        mut requests: Messages<v1::RaftAppendRequest>,
+    ) -> Result<Messages<v1::RaftAppendResponse>, Status> {
+        let Some(first) = requests.next().await.transpose()? else {
+            return Ok(stream::empty().boxed());
+        };
+        let copy = self.addressee(first.envelope.as_ref()).open()?;
+        Ok(copy.while_open(copy.raft.replicate(first, requests)))
     }
 }
 
@@ -24,14 +37,8 @@ impl Raft for Router {
         &self,
         request: Request<Streaming<v1::RaftAppendRequest>>,
     ) -> Answer<Self::AppendEntriesStream> {
-        let mut requests = request.into_inner();
-        let Some(first) = requests.message().await? else {
-            return Ok(Response::new(stream::empty().boxed()));
-        };
-        let copy = self.addressee(first.envelope.as_ref()).open()?;
-        Ok(Response::new(
-            copy.while_open(copy.raft.replicate(first, requests)),
-        ))
+        let answers = self.replicate(request.into_inner().boxed()).await;
+        answers.map(Response::new)
     }
 
     async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> Answer<v1::RaftVoteResponse> {

@@ -1,0 +1,141 @@
+use super::*;
+use proptest::prelude::*;
+use tokio::io::duplex;
+
+/// Any bytes are a protobuf message.
+type Blob = Bytes;
+
+fn runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().build().unwrap()
+}
+
+async fn written(messages: Vec<Result<Blob, Status>>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write(&Env::real(), &mut bytes, stream::iter(messages))
+        .await
+        .unwrap();
+    bytes
+}
+
+async fn all(messages: Messages<Blob>) -> Vec<Result<Blob, String>> {
+    let reason = |status: Status| status.message().to_owned();
+    messages.map(|message| message.map_err(reason)).collect().await
+}
+
+async fn read_all(bytes: &[u8]) -> Vec<Result<Blob, String>> {
+    all(read(
+        Env::real(),
+        io::Cursor::new(bytes.to_vec()),
+        LEADER_SILENCE_MAX,
+    ))
+    .await
+}
+
+/// Calls a follower that answers with `answer`, over a pipe that holds `pipe_bytes`.
+async fn called(
+    pipe_bytes: usize,
+    requests: Vec<Blob>,
+    answer: impl FnOnce(Messages<Blob>) -> Messages<Blob> + Send + 'static,
+) -> Vec<Result<Blob, String>> {
+    let (mut leader, mut follower) = duplex(pipe_bytes);
+    let _serving = Env::real().spawn(async move {
+        expect_greeting(&mut follower).await.unwrap();
+        serve(&Env::real(), follower, answer).await
+    });
+    greet(&mut leader).await.unwrap();
+    all(call(&Env::real(), leader, stream::iter(requests))).await
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn messages_arrive_whole_and_in_order_however_they_are_cut(
+        lengths in prop::collection::vec(prop_oneof![0..100usize, READ_BYTES - 20..READ_BYTES + 20, 0..4 * READ_BYTES], 0..8),
+        pipe_bytes in prop_oneof![3..50usize, 50..100_000usize],
+    ) {
+        let blob = |(i, length): (usize, &usize)| (i..i + length).map(|n| n as u8).collect::<Blob>();
+        let requests: Vec<Blob> = lengths.iter().enumerate().map(blob).collect();
+        let echoed = runtime().block_on(called(pipe_bytes, requests.clone(), |requests| requests));
+        prop_assert_eq!(echoed, requests.into_iter().map(Ok).collect::<Vec<_>>());
+    }
+}
+
+#[tokio::test]
+async fn the_bytes_are_those_of_the_first_version() {
+    assert_eq!(GREETING, b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n");
+    let bytes = written(vec![Ok("hi".into())]).await;
+    assert_eq!(bytes, b"\x01\0\0\0\x04\x0a\x02hi\x03\0\0\0\0");
+    let with_keepalive = [b"\x02\0\0\0\0", &bytes[..]].concat();
+    assert_eq!(read_all(&with_keepalive).await, [Ok("hi".into())]);
+}
+
+#[tokio::test]
+async fn a_stream_that_is_cut_anywhere_ends_with_an_error() {
+    let sent = [Blob::from("first"), Blob::from("second")];
+    let bytes = written(sent.iter().cloned().map(Ok).collect()).await;
+    for cut in 0..bytes.len() {
+        let mut got = read_all(&bytes[..cut]).await;
+        assert_eq!(
+            got.pop(),
+            Some(Err("the peer closed the connection".into())),
+            "{cut}"
+        );
+        let got: Vec<Blob> = got.into_iter().map(Result::unwrap).collect();
+        assert!(sent.starts_with(&got), "{cut}: {got:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_reason_for_an_early_end_reaches_the_peer() {
+    let closed = Status::unavailable("the journal is closed");
+    let got = read_all(&written(vec![Ok("a".into()), Err(closed), Ok("b".into())]).await).await;
+    assert!(
+        matches!(&got[..], [Ok(_), Err(why)] if why.ends_with("the journal is closed")),
+        "{got:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_malformed_frame_is_the_last_item() {
+    for (frame, reason) in [
+        (&b"\x01\xff\xff\xff\xff"[..], "4294967295 bytes"),
+        (b"\x09\0\0\0\0", "unknown kind 9"),
+        (b"\x01\0\0\0\x01\xff", "decode"),
+    ] {
+        let got = read_all(&[frame, &written(vec![Ok("a".into())]).await].concat()).await;
+        assert!(matches!(&got[..], [Err(why)] if why.contains(reason)), "{got:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_leader_skips_the_settings_and_takes_nothing_else_for_a_greeting() {
+    const SETTINGS: &[u8] = b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\x20\0";
+    const GO_AWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x01";
+    for (said, takes_frames) in [
+        ([SETTINGS, GREETING], true),
+        ([SETTINGS, GO_AWAY], false),
+        ([SETTINGS, b"redoubt.v1.Raft/AppendEntries 2\r\n\r\n"], false),
+        ([b"HTTP/1.1 400 Bad Request\r\n", GREETING], false),
+    ] {
+        let mut conn = tokio::io::join(io::Cursor::new(said.concat()), tokio::io::sink());
+        assert_eq!(greet(&mut conn).await.is_ok(), takes_frames, "{said:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_leader_gives_up_on_a_silent_follower_but_not_on_a_slow_one() {
+    let (leader, _silent) = duplex(1024);
+    let unanswered = all(call(&Env::real(), leader, stream::iter([Blob::from("a")])));
+    let slow = called(1024, vec!["a".into()], |requests| {
+        let late = |request| sleep(&Env::real(), FOLLOWER_SILENCE_MAX + LINGER).map(|()| request);
+        requests.then(late).boxed()
+    });
+    let (unanswered, slow) = tokio::join!(unanswered, slow);
+    assert!(
+        matches!(&unanswered[..], [Err(why)] if why.contains("silent")),
+        "{unanswered:?}"
+    );
+    assert_eq!(slow, [Ok("a".into())]);
+}

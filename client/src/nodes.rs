@@ -13,7 +13,6 @@ use redoubt_types::limits::{
 };
 use std::error::Error;
 use std::future::Future;
-use std::io;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -248,13 +247,9 @@ impl Nodes {
         let connector = tower::service_fn(move |_: Uri| {
             let (env, address) = (env.clone(), address.clone());
             async move {
-                match env
-                    .timeout(CONNECT_DEADLINE, env.net_to_nodes().connect(&address))
+                env.connect_to_node(&address, CONNECT_DEADLINE)
                     .await
-                {
-                    Ok(connected) => connected.map(TokioIo::new),
-                    Err(elapsed) => Err(io::Error::new(io::ErrorKind::TimedOut, elapsed)),
-                }
+                    .map(TokioIo::new)
             }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))

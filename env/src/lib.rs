@@ -25,13 +25,16 @@ pub use task::{Elapsed, Task};
 
 use clock::{Clock, RealClock};
 use files::{Files, RealFiles};
-use net::{Net, RealNet};
+use net::{BoxFuture, Conn, Net, RealNet};
 use redoubt_types::{BootTime, WallTime};
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::Instrument;
+
+/// A wait that borrows nothing. See [`Env::timer`].
+pub type Timer = BoxFuture<'static, ()>;
 
 /// Access to the machine, cheap to clone.
 #[derive(Clone)]
@@ -97,6 +100,16 @@ impl Env {
     /// Waits until the clock reads `at`.
     pub async fn sleep_until(&self, at: BootTime) {
         self.sleep(at.since(self.now())).await;
+    }
+
+    /// A timer that ends `d` from now, for a state machine to keep and poll.
+    pub fn timer(&self, d: Duration) -> Timer {
+        Box::pin(tokio::time::sleep(d))
+    }
+
+    /// A timer that ends when the clock reads `at`.
+    pub fn timer_until(&self, at: BootTime) -> Timer {
+        self.timer(at.since(self.now()))
     }
 
     /// Runs `f`, but for `d` at most.
@@ -167,6 +180,15 @@ impl Env {
     /// The network over which journal nodes are reached: with TLS, where that is between them.
     pub fn net_to_nodes(&self) -> &Arc<dyn Net> {
         self.net_to_nodes.as_ref().unwrap_or(&self.net)
+    }
+
+    /// Connects to the journal node at `address`.
+    ///
+    /// # Errors
+    /// When the node can't be reached, or not `within` that time.
+    pub async fn connect_to_node(&self, address: &str, within: Duration) -> io::Result<Box<dyn Conn>> {
+        let connected = self.timeout(within, self.net_to_nodes().connect(address)).await;
+        connected.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))?
     }
 }
 

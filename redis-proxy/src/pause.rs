@@ -12,12 +12,10 @@ pub use writes::Writes;
 use crate::session::Session;
 use crate::upstream::{OWN, ProveError, busy_is_no_answer, prove};
 use crate::watched::Watched;
-use redoubt_env::{Env, Task};
+use redoubt_env::{Env, Task, Timer};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::Context;
 use std::time::Duration;
@@ -190,15 +188,13 @@ async fn ask(session: &Session, env: &Env) -> Result<Writes, ProveError> {
     Ok(answers.get(1).map(Writes::of).unwrap_or_default())
 }
 
-type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
-
 /// One task's view of the pause.
 pub struct Watcher {
     env: Env,
     session: Arc<Session>,
     paused: Watched<Option<Paused>>,
     /// The end that is awaited.
-    end: Option<(BootTime, Waiting)>,
+    end: Option<(BootTime, Timer)>,
 }
 
 impl Watcher {
@@ -220,8 +216,7 @@ impl Watcher {
             return None;
         };
         if self.end.as_ref().is_none_or(|(at, _)| *at != until) {
-            let env = self.env.clone();
-            self.end = Some((until, Box::pin(async move { env.sleep_until(until).await })));
+            self.end = Some((until, self.env.timer_until(until)));
         }
         // Looked at before the timer is polled, which must not be once it is over.
         if self.env.now() >= until {

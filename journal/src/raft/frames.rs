@@ -24,8 +24,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
-use redoubt_env::Env;
-use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_env::net::Conn;
+use redoubt_env::{Env, Timer};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT};
 use std::io;
@@ -175,6 +175,7 @@ async fn write<M: Message>(
             message = messages.next() => message,
             () = &mut keepalive => {
                 keepalive.set(env.sleep(KEEPALIVE_EVERY));
+                // Frees the buffer, which is as large as the largest batch since the last keepalive.
                 frame = Vec::new();
                 begin_frame(&mut frame, KEEPALIVE, 0);
                 send(output, &frame).await?;
@@ -216,7 +217,7 @@ fn read<M: Message + Default + 'static>(
         buffer: BytesMut::new(),
         silence_max,
         heard_at: env.now(),
-        check: sleep(&env, silence_max),
+        check: env.timer(silence_max),
         env,
     };
     let messages = stream::try_unfold(Box::new(reader), |mut reader| async move {
@@ -227,11 +228,6 @@ fn read<M: Message + Default + 'static>(
     messages.fuse().boxed()
 }
 
-fn sleep(env: &Env, how_long: Duration) -> BoxFuture<'static, ()> {
-    let env = env.clone();
-    Box::pin(async move { env.sleep(how_long).await })
-}
-
 struct Reader<R> {
     env: Env,
     input: R,
@@ -239,7 +235,7 @@ struct Reader<R> {
     silence_max: Duration,
     heard_at: BootTime,
     /// When to look at the silence. A timer for each read would cost a system call.
-    check: BoxFuture<'static, ()>,
+    check: Timer,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
@@ -287,7 +283,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                     if silence >= self.silence_max {
                         return Err(io::Error::other(format!("the peer has been silent for {silence:.1?}")));
                     }
-                    self.check = sleep(&self.env, self.silence_max - silence);
+                    self.check = self.env.timer(self.silence_max - silence);
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Connections to other nodes.
 
 use super::frames::{self, Messages};
-use crate::server::{channel, connect};
+use crate::server::channel;
 use futures_util::TryFutureExt;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use redoubt_env::Env;
@@ -83,7 +83,7 @@ impl Peers {
         requests: impl Stream<Item = RaftAppendRequest> + Send + 'static,
     ) -> BoxFuture<'a, Answers> {
         Box::pin(async move {
-            let connected = connect(&self.env, address).await;
+            let connected = self.env.connect_to_node(address, RPC_DEADLINE).await;
             let mut conn = connected.map_err(|error| Status::unavailable(error.to_string()))?;
             let greeted = self.env.timeout(RPC_DEADLINE, frames::greet(&mut conn)).await;
             match greeted.map_err(std::io::Error::other).flatten() {

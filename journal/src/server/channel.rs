@@ -5,8 +5,8 @@ use super::quota::Peer;
 use crate::raft::frames;
 use futures_util::FutureExt;
 use hyper_util::rt::TokioIo;
-use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_env::{Env, Timer};
 use redoubt_types::limits::{
     GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES, HANDSHAKE_DEADLINE,
     KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT, RPC_DEADLINE,
@@ -20,20 +20,16 @@ use tokio::sync::{mpsc, watch};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// Connects to the peer at `address`.
-pub(crate) async fn connect(env: &Env, address: &str) -> io::Result<Box<dyn Conn>> {
-    let connected = env.timeout(RPC_DEADLINE, env.net_to_nodes().connect(address));
-    connected
-        .await
-        .map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))?
-}
-
 /// A channel to a peer at `address` (`host:port`), connected when it is first used, and again when it breaks.
 pub(crate) fn channel(env: &Env, address: &str) -> Channel {
     let (env, address) = (env.clone(), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {
         let (env, address) = (env.clone(), address.clone());
-        async move { connect(&env, &address).await.map(TokioIo::new) }
+        async move {
+            env.connect_to_node(&address, RPC_DEADLINE)
+                .await
+                .map(TokioIo::new)
+        }
     });
     Endpoint::from_static("http://peer")
         .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
@@ -71,7 +67,7 @@ pub(super) struct Framed {
 /// A greeting that is not whole yet.
 struct Greeting {
     bytes: usize,
-    late: BoxFuture<'static, ()>,
+    late: Timer,
 }
 
 impl Incoming {
@@ -89,8 +85,7 @@ impl Incoming {
         } = accepted;
         let ends = async move { while life.changed().await.is_ok() {} };
         let over = Box::pin(async move { eviction.race(ends).map(drop).await });
-        let env = env.clone();
-        let late = Box::pin(async move { env.sleep(HANDSHAKE_DEADLINE).await });
+        let late = env.timer(HANDSHAKE_DEADLINE);
         Incoming {
             conn,
             peer,

@@ -19,7 +19,7 @@ mod standard;
 mod watching;
 mod writer;
 
-pub(crate) use channel::{channel, connect};
+pub(crate) use channel::channel;
 pub use quota::ConnectionLimits;
 
 use crate::raft::{CopyConfig, NodeConfig, NodeError};

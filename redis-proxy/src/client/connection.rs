@@ -19,8 +19,8 @@ use crate::hold::Cache;
 use crate::pause;
 use crate::session::Session;
 use bytes::{Buf, BufMut, BytesMut};
-use redoubt_env::net::Conn;
-use redoubt_env::{Env, planted};
+use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_env::{Env, Timer, planted};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, CLIENT_ROUNDS_MAX};
 use std::future::{Future, poll_fn};
@@ -30,8 +30,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// How a connection came to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,20 +84,20 @@ pub(super) struct Connection {
     paused: pause::Watcher,
     /// Since when requests wait for that.
     waits_since: Option<BootTime>,
-    deadline: Option<Waiting<()>>,
+    deadline: Option<Timer>,
     /// Until when a WAIT for more replicas than there are keeps the client's next requests, or a CLIENT PAUSE that is not
     /// answered.
-    pause: Option<Waiting<()>>,
+    pause: Option<Timer>,
     /// Keeps the reply to a CLIENT PAUSE, and the requests after it, until all threads obey it.
-    pause_spreads: Option<Waiting<()>>,
+    pause_spreads: Option<BoxFuture<'static, ()>>,
     /// Once the proxy is to stop: ready when that is a while ago.
-    drain: Option<Waiting<()>>,
+    drain: Option<Timer>,
     /// Once the client caches what it reads.
     cache: Option<Cache>,
     /// When the client was last read.
     heard_at: BootTime,
     /// While it is asked whether the server is busy.
-    asking: Option<Waiting<()>>,
+    asking: Option<BoxFuture<'static, ()>>,
     /// Whether that was answered just now.
     has_asked: bool,
 }
@@ -385,10 +383,7 @@ impl Connection {
             .min()
         {
             let at = self.session.counts_from(since).plus(self.release_deadline);
-            let env = self.env.clone();
-            let timer = self
-                .deadline
-                .get_or_insert_with(|| Box::pin(async move { env.sleep_until(at).await }));
+            let timer = self.deadline.get_or_insert_with(|| self.env.timer_until(at));
             ready!(timer.as_mut().poll(cx));
             self.deadline = None;
             // The timer may be older than what excuses the waiting.

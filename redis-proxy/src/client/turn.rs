@@ -4,19 +4,16 @@
 
 use crate::session::Session;
 use crate::watched::Watched;
-use std::future::Future;
-use std::pin::Pin;
+use redoubt_env::net::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-
-type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// One client's turn.
 pub(super) struct Turn {
     session: Arc<Session>,
     backpressure: Watched<bool>,
     /// The next fence, once that is awaited.
-    fence: Option<Waiting>,
+    fence: Option<BoxFuture<'static, ()>>,
 }
 
 impl Turn {

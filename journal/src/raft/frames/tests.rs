@@ -129,7 +129,7 @@ async fn a_leader_gives_up_on_a_silent_follower_but_not_on_a_slow_one() {
     let (leader, _silent) = duplex(1024);
     let unanswered = all(call(&Env::real(), leader, stream::iter([Blob::from("a")])));
     let slow = called(1024, vec!["a".into()], |requests| {
-        let late = |request| sleep(&Env::real(), FOLLOWER_SILENCE_MAX + LINGER).map(|()| request);
+        let late = |request| Env::real().timer(FOLLOWER_SILENCE_MAX + LINGER).map(|()| request);
         requests.then(late).boxed()
     });
     let (unanswered, slow) = tokio::join!(unanswered, slow);

@@ -137,8 +137,7 @@ impl Connection {
     /// The proxy is to stop: reads what the client has sent by now. Nothing that it sends later is read, so that its answers
     /// come to an end, and nothing of that is executed.
     pub(super) fn begin_drain(&mut self, cx: &mut Context<'_>) {
-        let env = self.env.clone();
-        self.drain = Some(Box::pin(async move { env.sleep(DRAIN_WAITING_MAX).await }));
+        self.drain = Some(self.env.timer(DRAIN_WAITING_MAX));
         while self.client_read_side == ClientRead::Requests && self.input.len() < CLIENT_READ_BYTES_MAX {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.hear(cx) {
@@ -212,13 +211,11 @@ impl Connection {
         self.replies
             .expect_redacted(passed.redacted, passed.redacts_any, &self.session.peers);
         if passed.asked {
-            let env = self.env.clone();
-            self.pause = Some(Box::pin(async move { env.sleep(PAUSE_ANSWER_MAX).await }));
+            self.pause = Some(self.env.timer(PAUSE_ANSWER_MAX));
             return true;
         }
         if let Some(asked) = passed.pause {
-            let (env, pause) = (self.env.clone(), asked.min(self.release_deadline));
-            self.pause = Some(Box::pin(async move { env.sleep(pause).await }));
+            self.pause = Some(self.env.timer(asked.min(self.release_deadline)));
             return true;
         }
         match passed.error {

@@ -31,21 +31,20 @@ use crate::upstream::fence::Patience;
 use crate::watched::Watched;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use redoubt_env::{Task, planted};
+use redoubt_env::net::BoxFuture;
+use redoubt_env::{Task, Timer, planted};
 use redoubt_resp::request::RequestScanner;
 use redoubt_types::limits::{CLIENT_READ_BYTES_MIN, CLIENT_ROUNDS_MAX};
 use redoubt_types::{BootTime, Offset};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
-
-type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// How often it is looked who has waited too long, within a release deadline: a timer for each flight would cost more than
 /// the flight.
@@ -102,29 +101,29 @@ pub(in crate::client) struct Worker {
     busy: Watched<Option<Busy>>,
     patience: Patience,
     /// When a fence is to be asked for again.
-    again: Option<Waiting<()>>,
+    again: Option<Timer>,
     turn: Turn,
     paused: pause::Watcher,
     /// Commands that are not to be sent now: a client with one of them gets a connection of its own to wait at.
     held_writes: Option<Arc<Writes>>,
     /// When it is a stall that nothing can be sent, and what had landed when that was asked for.
-    stall: Option<Waiting<()>>,
+    stall: Option<Timer>,
     stall_landed: Option<u64>,
     /// Nothing can be sent for longer than usual: those who wait are listened to.
     stalled: bool,
     /// Those who are to be listened to in a stall.
     ahead: Vec<Slot>,
     /// When an idle connection is used lest it be closed.
-    idle: Option<Waiting<()>>,
+    idle: Option<Timer>,
     /// Bytes that all clients are owed.
     owed: usize,
     total: Total,
     /// For clients that need a connection of their own.
     spares: Vec<Proven>,
     sparing: Option<Task<Option<Proven>>>,
-    deadline: Option<Waiting<()>>,
+    deadline: Option<Timer>,
     /// Ready when the proxy is to stop.
-    drain: Waiting<()>,
+    drain: BoxFuture<'static, ()>,
     draining: bool,
 }
 
@@ -311,10 +310,7 @@ impl Worker {
                 return;
             }
             let every = deadline / CHECKS_PER_DEADLINE;
-            let env = self.common.env.clone();
-            let timer = self
-                .deadline
-                .get_or_insert_with(|| Box::pin(async move { env.sleep(every).await }));
+            let timer = self.deadline.get_or_insert_with(|| self.common.env.timer(every));
             if timer.as_mut().poll(cx).is_pending() {
                 return;
             }

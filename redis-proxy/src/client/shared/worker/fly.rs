@@ -5,10 +5,11 @@
 
 use super::super::flights::Slot;
 use super::super::guest::{Guest, Taken, Then};
-use super::{Waiting, Worker};
+use super::Worker;
 use crate::hold::{Busy, ServerIs};
 use crate::pause::Kind;
 use bytes::Buf;
+use redoubt_env::Timer;
 use redoubt_types::limits::{
     CLIENT_READ_BYTES_MIN, FLIGHT_BYTES_MAX, FLIGHTS_IN_THE_AIR_MAX, SHARED_FENCE_EVERY, STALL_AFTER,
 };
@@ -189,11 +190,11 @@ impl Worker {
     fn poll_pause(
         &mut self,
         cx: &mut Context<'_>,
-        timer: impl Fn(&mut Self) -> &mut Option<Waiting<()>>,
+        timer: impl Fn(&mut Self) -> &mut Option<Timer>,
         pause: Duration,
     ) -> bool {
         let env = self.common.env.clone();
-        let waiting = timer(self).get_or_insert_with(|| Box::pin(async move { env.sleep(pause).await }));
+        let waiting = timer(self).get_or_insert_with(|| env.timer(pause));
         let over = waiting.as_mut().poll(cx).is_ready();
         if over {
             *timer(self) = None;

@@ -52,10 +52,8 @@ impl Worker {
             self.indexed.wake_on_change(cx);
         }
         if self.flights.wants_fence() && self.flights.in_the_air() == 0 && self.link.takes_more() {
-            let env = self.common.env.clone();
-            let again = self
-                .again
-                .get_or_insert_with(|| Box::pin(async move { env.sleep(UPSTREAM_RETRY_PAUSE).await }));
+            let env = &self.common.env;
+            let again = self.again.get_or_insert_with(|| env.timer(UPSTREAM_RETRY_PAUSE));
             if again.as_mut().poll(cx).is_ready() {
                 self.again = None;
                 self.send_fence();

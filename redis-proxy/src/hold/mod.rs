@@ -272,6 +272,9 @@ impl Hold {
 
     /// The server has answered a question of the proxy's own. MUST be told before any fence that it gives so: whoever sees an answer
     /// that had to wait for one is not refused afterwards on the word of an older one.
+    ///
+    /// An answer from before a script began can't be told from one that waited for its end, so either clears "busy". Commands then wait
+    /// for the next refusal instead of getting this one.
     pub fn server_is_free(&self) {
         let now = self.shared.env.now().since_boot().as_nanos() as u64;
         self.shared.free_at.store(now, Ordering::Relaxed);

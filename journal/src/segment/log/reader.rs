@@ -334,6 +334,8 @@ impl Chunk {
                 read => read?,
             };
             buf.truncate(read);
+            // Each record keeps the whole allocation alive, and at the end of a file most of that is unused.
+            buf.shrink_to_fit();
             self.from = offset;
             self.bytes = buf.into();
         }

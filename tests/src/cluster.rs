@@ -402,6 +402,20 @@ impl DevCluster {
             .collect()
     }
 
+    /// The process ids of the scratch servers that its replays have started.
+    pub fn scratch_servers(&self) -> Vec<u32> {
+        let Ok(home) = std::fs::canonicalize(&self.dir) else {
+            return Vec::new();
+        };
+        let is_scratch = |pid: &u32| {
+            let cwd = std::fs::read_link(format!("/proc/{pid}/cwd"));
+            cwd.is_ok_and(|cwd| cwd.starts_with(&home) && cwd.to_string_lossy().contains("/redoubt-scratch-"))
+        };
+        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
+        pids.filter(is_scratch).collect()
+    }
+
     /// How many full syncs replay answered so far, from its log.
     pub fn full_syncs(&self) -> usize {
         self.log("replay-1").matches("full sync").count()
@@ -446,5 +460,7 @@ impl Drop for DevCluster {
             .filter_map(|c| c.pid)
             .chain(self.recorded())
             .for_each(kill);
+        // Only the next replay would end what a killed one has left.
+        self.scratch_servers().into_iter().for_each(kill);
     }
 }

@@ -261,13 +261,7 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
 
 /// The scratch server's process, if there is one.
 fn scratch(cluster: &DevCluster) -> Option<u32> {
-    let pids = std::fs::read_dir("/proc").unwrap().flatten();
-    let home = std::fs::canonicalize(cluster.dir.join("replay-1")).unwrap();
-    let mut pids = pids.filter_map(|p| p.file_name().to_str()?.parse::<u32>().ok());
-    pids.find(|pid| {
-        let cwd = std::fs::read_link(format!("/proc/{pid}/cwd"));
-        cwd.is_ok_and(|cwd| cwd.starts_with(&home) && cwd != home)
-    })
+    cluster.scratch_servers().pop()
 }
 
 /// What a fold leaves where it must not.

@@ -13,6 +13,8 @@ pub const FAR: u64 = 4_000_000_000_000;
 pub const PERIOD_MAX: u64 = 48;
 /// How long a key lives that is to end by time.
 const LIFE_MS: &str = "25";
+/// How long a key lives that must outlast the hunt: readers come back to old registers until its end.
+const LONG_LIFE_SECONDS: &str = "31536000";
 
 /// A kind of register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -237,7 +239,7 @@ impl Slot {
             }
             5 => c.put(&["GETDEL", k]),
             6 if self.shape.expires(n) => c.put(&["SET", k, v, "PX", LIFE_MS]),
-            8 => c.put(&["SET", k, v, "EX", "1000"]),
+            8 => c.put(&["SET", k, v, "EX", LONG_LIFE_SECONDS]),
             9 => {
                 c.put(&["SET", t, v]);
                 c.put(&["COPY", t, k, "REPLACE"]);

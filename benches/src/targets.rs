@@ -48,7 +48,7 @@ pub(crate) struct Wanted {
     /// Rounds of each load on each system. The tables show the median.
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
-    /// Length of a round. Rounds with 1,000 pipelining clients take two to five times as long.
+    /// Length of a round. Rounds at a fixed rate, or with 1,000 pipelining clients, take two to five times as long.
     #[arg(long, default_value = "0.6", value_parser = seconds)]
     seconds: Duration,
     /// Only the rows with these operations.
@@ -72,6 +72,8 @@ impl Wanted {
     fn spell(&self, load: Load) -> Spell {
         // With 16,000 requests in flight, replies come in waves that can be a second apart. A round must span several.
         let stretch = match (load.clients * load.pipeline, load.bytes) {
+            // One pause of a few milliseconds must not decide the p99.
+            _ if load.rate.is_some() => 5,
             (..=1000, _) => 1,
             (_, SMALL_BYTES) => 2,
             _ => 5,

@@ -51,7 +51,8 @@ impl Client {
         }
     }
 
-    /// Does what `load` says until `end`.
+    /// Does what `load` says until `end`. Returns itself still connected: a paced client is done well before the end, and closing
+    /// hundreds of connections then would delay the requests of the others.
     pub(super) async fn work(
         mut self,
         load: Load,
@@ -59,7 +60,7 @@ impl Client {
         mut pace: Option<Pace>,
         end: Instant,
         tally: Arc<Mutex<Tally>>,
-    ) {
+    ) -> Self {
         let mut requests = Requests::new(load.bytes, target.waits);
         loop {
             let mut began = Instant::now();
@@ -90,6 +91,7 @@ impl Client {
                 break;
             }
         }
+        self
     }
 
     /// Writes all keys below `keys`.

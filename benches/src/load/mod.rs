@@ -269,6 +269,54 @@ pub(crate) async fn fill(target: Target, bytes: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// Answers `PING` and `SET`, and counts the connections that have closed.
+    async fn serve(listener: tokio::net::TcpListener, closed: Arc<AtomicUsize>) {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let closed = Arc::clone(&closed);
+            tokio::spawn(async move {
+                let mut answer = "+PONG\r\n";
+                while let Ok(1..) = client.read(&mut [0; 1024]).await {
+                    client
+                        .write_all(answer.as_bytes())
+                        .await
+                        .expect("the client reads");
+                    answer = "+OK\r\n";
+                }
+                closed.fetch_add(1, Ordering::Relaxed);
+            });
+        }
+    }
+
+    #[tokio::test]
+    async fn paced_clients_stay_connected_until_all_is_measured() {
+        let listener = tokio::net::TcpListener::bind(local(0)).await.expect("a port");
+        let target = Target {
+            address: listener.local_addr().expect("its address"),
+            waits: false,
+            keys: 1,
+        };
+        let closed = Arc::new(AtomicUsize::new(0));
+        tokio::spawn(serve(listener, Arc::clone(&closed)));
+        // Only the first client is due within the run.
+        let load = Load {
+            test: Test::Set,
+            clients: 3,
+            pipeline: 1,
+            bytes: 1,
+            rate: Some(1),
+        };
+        let spell = Spell {
+            warm_up: Duration::ZERO,
+            measured: Duration::from_millis(200),
+        };
+        let crowd = Crowd::connect(target.address, load.clients).await;
+        let count = || closed.load(Ordering::Relaxed);
+        let (run, closed) = crowd.work(load, target, spell, &[], count).await;
+        assert_eq!((run.first_wrong, closed), (None, 0));
+    }
 
     #[test]
     fn clean_keys_are_written_by_nobody() {

@@ -83,6 +83,15 @@ impl Node {
         self.files.paths().into_iter().filter(named).collect()
     }
 
+    /// The highest number of a segment that a file is named after, or 0.
+    pub(super) fn last_segment(&self) -> u32 {
+        let last = |path: &PathBuf| {
+            let name = path.file_name()?.to_str()?;
+            file::number_of(name).or_else(|| Some(merged::range_of(name)?.1))
+        };
+        self.files.paths().iter().filter_map(last).max().unwrap_or(0)
+    }
+
     /// Where a segment lies that has no file of its own, or has one.
     pub(super) fn lies(&self, number: u32) -> layout::Lies {
         let dir = Path::new(DIR);

@@ -66,9 +66,9 @@ pub(super) fn try_heal(node: &Node, others: &[LogRecord]) -> Result<usize, OpenE
 /// The records of all segments, where they lie.
 pub(super) fn places(node: &Node) -> Vec<(u32, u32, RecordHeader)> {
     let mut found = Vec::new();
-    for segment in 1..=999 {
+    for segment in 1..=node.last_segment() {
         let Some(bytes) = node.segment_bytes(segment) else {
-            // Trimmed, or behind the last one.
+            // It was trimmed.
             continue;
         };
         let (header, _) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();

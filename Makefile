@@ -208,7 +208,7 @@ record-release: clients
 # no crate of this project may hold unsafe code; the flags for coverage are not stable, hence the variable.
 fuzz: cxx
 	@command -v cargo-fuzz >/dev/null || [ -x $(TOOLS)/bin/cargo-fuzz ] || \
-		$(CARGO) install cargo-fuzz --locked --root $(TOOLS)
+		$(CARGO) install cargo-fuzz --debug --locked --root $(TOOLS)
 	@export PATH="$(abspath $(TARGET))/tools/bin:$$PATH" RUSTC_BOOTSTRAP=1; mkdir -p $(TARGET); \
 	for target in $(FUZZ_TARGETS); do \
 		log=$(TARGET)/fuzz-$$target.log; \

@@ -305,7 +305,7 @@ mod tests {
             test: Test::Set,
             clients: 3,
             pipeline: 1,
-            bytes: 1,
+            bytes: 100,
             rate: Some(1),
         };
         let spell = Spell {

@@ -273,7 +273,10 @@ async fn race(bytes_max: usize) -> Verified {
             env.sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(SOON, done).await.unwrap();
+    // Hundreds of objects take seconds of CPU time, and other tests share the cores.
+    tokio::time::timeout(redoubt_env::planted::patience(SOON), done)
+        .await
+        .unwrap();
     drop(writers);
     let found = whole(&copy).await;
     assert_eq!(

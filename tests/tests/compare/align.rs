@@ -141,11 +141,17 @@ impl Aligned {
             return if refused && stands_in { Ok(()) } else { Err(()) };
         }
         let executed = sent.name == "exec" && !a.items().is_empty();
-        let same = if executed && a.items().len() == self.queued.len() && a.kind() == b.kind() {
-            a.items().len() == b.items().len()
-                && a.items()
+        let apart = |frame: &Frame| -> (Vec<Frame>, Vec<Frame>) {
+            let items = patterns_in_order(frame.items());
+            items.into_iter().partition(Frame::is_message)
+        };
+        let ((a_messages, a_replies), (b_messages, b_replies)) = (apart(a), apart(b));
+        let same = if executed && a_replies.len() == self.queued.len() && a.kind() == b.kind() {
+            a_messages == b_messages
+                && a_replies.len() == b_replies.len()
+                && a_replies
                     .iter()
-                    .zip(b.items())
+                    .zip(&b_replies)
                     .zip(&self.queued)
                     .all(|((a, b), sent)| rules::alike(a, b, rule(sent)))
         } else {

@@ -44,6 +44,12 @@ impl Frame {
         }
     }
 
+    /// Whether it is a published message, in RESP3.
+    pub(crate) fn is_message(&self) -> bool {
+        let word = self.items().first().map(Frame::bytes).unwrap_or_default();
+        self.kind() == b'>' && [&b"message"[..], b"pmessage", b"smessage"].contains(&word)
+    }
+
     /// For people, cut short.
     pub(crate) fn show(&self) -> String {
         let whole = self.describe();
@@ -93,8 +99,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<(Frame, usize)> {
             };
             let count = if kind == b'%' { count * 2 } else { count };
             let (mut items, mut at) = (Vec::new(), end + 2);
-            for _ in 0..count {
+            let mut counted = 0;
+            while counted < count {
                 let (item, len) = parse(&bytes[at..])?;
+                // Redis 7.0 puts the messages that a transaction causes among its replies, and does not count them.
+                counted += usize::from(!item.is_message());
                 items.push(item);
                 at += len;
             }
@@ -102,4 +111,13 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<(Frame, usize)> {
         }
         other => panic!("a reply can't begin with {:?}", other as char),
     }
+}
+
+#[test]
+fn a_message_among_a_transactions_replies_displaces_none_of_them() {
+    let exec = b"*2\r\n:1\r\n>3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n:2\r\n";
+    let (frame, len) = parse(exec).expect("a whole frame");
+    assert_eq!(frame.show(), "*[:1, >[$message, $c, $m], :2]");
+    assert_eq!(len, exec.len());
+    assert_eq!(parse(&exec[..len - 4]), None);
 }

@@ -22,6 +22,19 @@ pub fn run(targets: &[Target], name: &str, bytes: &[u8]) {
     }
 }
 
+#[cfg(test)]
+#[path = "mutate.rs"]
+mod mutate;
+#[cfg(test)]
+pub use mutate::mutate_corpus;
+
+#[cfg(test)]
+fn corpus_dir(target: &str) -> std::path::PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "../fuzz/corpus", target]
+        .iter()
+        .collect()
+}
+
 /// Set to write the corpus anew.
 #[cfg(test)]
 const WRITE: &str = "REDOUBT_WRITE_SEEDS";
@@ -33,9 +46,8 @@ const WRITE: &str = "REDOUBT_WRITE_SEEDS";
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the corpus lies beside the sources")]
 pub fn take_seeds(targets: &[Target]) {
-    let corpus = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
     for target in targets {
-        let dir = corpus.join(target.name);
+        let dir = corpus_dir(target.name);
         for (n, seed) in (target.seeds)().into_iter().enumerate() {
             (target.run)(&seed);
             let path = dir.join(format!("seed-{n}"));

@@ -1,7 +1,7 @@
-//! What `cargo fuzz` calls: everything that reads bytes of a disk, given any bytes (`fuzz/`).
+//! Fuzz targets for the code that reads a disk (`fuzz/`).
 //!
-//! Under fuzzing no checksum is looked at (`cfg(fuzzing)`): what a checksum keeps out would never be reached otherwise, and
-//! nothing behind it may rest on that. Each function panics, or takes for ever, where the code under it has a fault.
+//! Decoders ignore checksums during fuzzing. A checksum would stop almost every changed input, and the code behind it
+//! must not rely on it. A target panics or hangs if it finds a fault.
 
 use crate::append::Command;
 use crate::raft::fuzz_checkpoint;
@@ -47,11 +47,35 @@ pub fn values(bytes: &[u8]) {
 }
 
 #[cfg(test)]
+thread_local! {
+    /// Whether the test on this thread is fuzzing.
+    pub(crate) static IGNORES_CHECKSUMS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_seed_corpus_is_that_of_this_format_and_every_target_takes_it() {
         target::take_seeds(&TARGETS);
+    }
+
+    #[test]
+    fn record_survives_mutated_inputs() {
+        IGNORES_CHECKSUMS.set(true);
+        target::mutate_corpus(&TARGETS, "record", 50_000);
+    }
+
+    #[test]
+    fn directory_survives_mutated_inputs() {
+        IGNORES_CHECKSUMS.set(true);
+        target::mutate_corpus(&TARGETS, "directory", 2_000);
+    }
+
+    #[test]
+    fn values_survives_mutated_inputs() {
+        IGNORES_CHECKSUMS.set(true);
+        target::mutate_corpus(&TARGETS, "values", 50_000);
     }
 }

@@ -14,3 +14,14 @@ pub mod server;
 pub mod tail;
 pub mod verify;
 pub mod workers;
+
+/// Whether decoders accept any checksum. Only a fuzz target does so, to reach the code behind the checksum.
+#[cfg(not(test))]
+const fn ignores_checksums() -> bool {
+    cfg!(fuzzing)
+}
+
+#[cfg(test)]
+fn ignores_checksums() -> bool {
+    fuzz::IGNORES_CHECKSUMS.get()
+}

@@ -213,32 +213,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     #[test]
     fn the_seed_corpus_is_there_and_passes() {
         target::take_seeds(&TARGETS);
     }
 
-    proptest! {
-        /// A little of what the fuzzer does, at every run.
-        #[test]
-        fn what_is_near_to_a_seed_passes(
-            seed in 0..seeds().len(),
-            edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..3usize), 0..8),
-        ) {
-            let mut bytes = seeds().swap_remove(seed);
-            for (at, byte, how) in edits {
-                let at = at.index(bytes.len());
-                match how {
-                    0 => bytes[at] = byte,
-                    1 => bytes.insert(at, byte),
-                    _ => {
-                        bytes.truncate(at.max(CUT_BYTES));
-                    }
-                }
-            }
-            pass(&bytes);
-        }
+    #[test]
+    fn pass_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "pass", 2_000);
     }
 }

@@ -124,6 +124,26 @@ mod tests {
     }
 
     #[test]
+    fn request_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "request", 5_000);
+    }
+
+    #[test]
+    fn reply_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "reply", 5_000);
+    }
+
+    #[test]
+    fn stream_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "stream", 5_000);
+    }
+
+    #[test]
+    fn psync_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "psync", 5_000);
+    }
+
+    #[test]
     fn pieces_are_the_bytes() {
         let cut = Cut::of(&[0, 6, 2, 40, b'a', MANY, 3, b'b', b'c', MANY]).unwrap();
         assert_eq!(cut.bytes.len(), 1 + 3 * MANY_BYTES + 2);

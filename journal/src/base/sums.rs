@@ -42,7 +42,7 @@ pub(super) fn encode(base: &Base, sums: &[u32]) -> Vec<u8> {
 /// Reads them; `None` when they are damaged, or of another version.
 pub(super) fn decode(b: &[u8]) -> Option<(Base, Vec<u32>)> {
     let (b, crc) = b.split_last_chunk::<4>()?;
-    if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !cfg!(fuzzing) {
+    if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
         return None;
     }
     let (head, rest) = b.split_at_checked(MANIFEST_AT)?;

@@ -200,7 +200,7 @@ impl Checkpoint {
     /// Reads it; `None` when the bytes are damaged, or of another version.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (bytes, crc) = bytes.split_last_chunk::<4>()?;
-        if crc32fast::hash(bytes) != u32::from_le_bytes(*crc) && !cfg!(fuzzing) {
+        if crc32fast::hash(bytes) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
             return None;
         }
         let (version, message) = bytes.split_first()?;

@@ -57,7 +57,7 @@ impl Summary {
     /// Reads the summary of `segment`, if it is of that generation of it.
     pub(crate) fn decode(b: &[u8], segment: u32, of_generation: u64) -> Option<Self> {
         let (b, crc) = b.split_last_chunk::<4>()?;
-        if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !cfg!(fuzzing) {
+        if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
             return None;
         }
         let mut numbers = b.chunks_exact(8).map(|c| {

@@ -1,5 +1,7 @@
-//! Clients that append unique tokens which are never overwritten, and remember what was acknowledged and what
-//! they saw.
+//! Clients that append unique tokens, and remember which tokens were acknowledged and which they saw.
+//!
+//! The clients run at full speed while a test waits for [`Tokens::progress`], and for a moment afterwards. A fault that
+//! follows therefore meets writes in flight. At other times they send one command per tick and leave the CPU to other tests.
 
 use redis::aio::MultiplexedConnection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,6 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
+
+/// How long the clients stay at full speed after a test has waited for them.
+const FULL_SPEED_LASTS: Duration = Duration::from_millis(400);
+/// The time between two commands of a paced client.
+const TICK: Duration = Duration::from_millis(40);
 
 /// What the clients of a run remember.
 #[derive(Debug, Default)]
@@ -71,35 +78,46 @@ impl Outcome {
 
 /// A run of clients.
 pub struct Tokens {
-    stop: Arc<AtomicBool>,
-    acked: Arc<AtomicU64>,
-    broken: Arc<AtomicU64>,
-    outcome: Arc<Mutex<Outcome>>,
+    shared: Arc<Shared>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// What all clients of a run share.
-#[derive(Clone)]
+/// The state that all clients of a run share.
 struct Shared {
     port: u16,
-    stop: Arc<AtomicBool>,
-    acked: Arc<AtomicU64>,
-    broken: Arc<AtomicU64>,
-    outcome: Arc<Mutex<Outcome>>,
-    last_ack: Arc<Mutex<Instant>>,
+    began: Instant,
+    stop: AtomicBool,
+    acked: AtomicU64,
+    broken: AtomicU64,
+    outcome: Mutex<Outcome>,
+    last_ack: Mutex<Instant>,
+    full_speed_until: Mutex<Instant>,
+}
+
+impl Shared {
+    /// Waits for the next tick, unless the clients run at full speed. All clients share the tick, so their writes share an entry.
+    async fn pace(&self) {
+        if *self.full_speed_until.lock().unwrap() < Instant::now() {
+            let into_tick = self.began.elapsed().as_micros() % TICK.as_micros();
+            tokio::time::sleep(TICK - Duration::from_micros(into_tick as u64)).await;
+        }
+    }
 }
 
 impl Tokens {
     /// Starts `writers` clients that append, and half as many that read, through a proxy's port.
     pub fn start(port: u16, writers: usize, name: &str) -> Tokens {
-        let shared = Shared {
+        let now = Instant::now();
+        let shared = Arc::new(Shared {
             port,
-            stop: Arc::default(),
-            acked: Arc::default(),
-            broken: Arc::default(),
-            outcome: Arc::default(),
-            last_ack: Arc::new(Mutex::new(Instant::now())),
-        };
+            began: now,
+            stop: AtomicBool::default(),
+            acked: AtomicU64::default(),
+            broken: AtomicU64::default(),
+            outcome: Mutex::default(),
+            last_ack: Mutex::new(now),
+            full_speed_until: Mutex::new(now),
+        });
         let mut tasks = Vec::new();
         for w in 0..writers {
             tasks.push(tokio::spawn(write(shared.clone(), format!("tokens:{name}:{w}"))));
@@ -107,35 +125,36 @@ impl Tokens {
                 tasks.push(tokio::spawn(read(shared.clone(), format!("tokens:{name}:{w}"))));
             }
         }
-        Tokens {
-            stop: shared.stop,
-            acked: shared.acked,
-            broken: shared.broken,
-            outcome: shared.outcome,
-            tasks,
-        }
+        Tokens { shared, tasks }
+    }
+
+    /// Lets the clients run at full speed from now on, for at least `time`.
+    pub fn full_speed_for(&self, time: Duration) {
+        let mut until = self.shared.full_speed_until.lock().unwrap();
+        *until = (*until).max(Instant::now() + time);
     }
 
     /// Tokens acknowledged so far.
     pub fn acked(&self) -> u64 {
-        self.acked.load(Ordering::SeqCst)
+        self.shared.acked.load(Ordering::SeqCst)
     }
 
-    /// Tells how many tokens were acknowledged so far, for somebody who outlives a borrow of this.
+    /// Returns [`Tokens::acked`] as a function that another task can own.
     pub fn counter(&self) -> impl Fn() -> u64 + Send + 'static {
-        let acked = Arc::clone(&self.acked);
-        move || acked.load(Ordering::SeqCst)
+        let shared = Arc::clone(&self.shared);
+        move || shared.acked.load(Ordering::SeqCst)
     }
 
     /// Connections broken so far.
     pub fn broken(&self) -> u64 {
-        self.broken.load(Ordering::SeqCst)
+        self.shared.broken.load(Ordering::SeqCst)
     }
 
     /// Waits until `more` further tokens were acknowledged.
     pub async fn progress(&self, more: u64, within: Duration) {
         let from = self.acked();
         crate::eventually("acknowledged writes", within, || {
+            self.full_speed_for(FULL_SPEED_LASTS);
             let now = self.acked();
             std::future::ready(if now >= from + more {
                 Ok(())
@@ -148,14 +167,14 @@ impl Tokens {
 
     /// Lets every client finish what it is at, and tells what they remember.
     pub async fn stop(mut self) -> Outcome {
-        self.stop.store(true, Ordering::SeqCst);
+        self.shared.stop.store(true, Ordering::SeqCst);
         for task in std::mem::take(&mut self.tasks) {
             tokio::time::timeout(Duration::from_secs(120), task)
                 .await
                 .expect("a client ends")
                 .expect("no panic");
         }
-        let mut outcome = std::mem::take(&mut *self.outcome.lock().unwrap());
+        let mut outcome = std::mem::take(&mut *self.shared.outcome.lock().unwrap());
         outcome.broken = self.broken();
         outcome
     }
@@ -171,10 +190,11 @@ async fn connection(shared: &Shared) -> Option<MultiplexedConnection> {
     None
 }
 
-async fn write(shared: Shared, list: String) {
+async fn write(shared: Arc<Shared>, list: String) {
     let mut token = 0u64;
     while let Some(mut conn) = connection(&shared).await {
         while !shared.stop.load(Ordering::SeqCst) {
+            shared.pace().await;
             // Each token is tried once: one whose answer never came may be there or not.
             token += 1;
             let pushed: redis::RedisResult<u64> = redis::cmd("RPUSH")
@@ -198,9 +218,10 @@ async fn write(shared: Shared, list: String) {
     }
 }
 
-async fn read(shared: Shared, list: String) {
+async fn read(shared: Arc<Shared>, list: String) {
     while let Some(mut conn) = connection(&shared).await {
         while !shared.stop.load(Ordering::SeqCst) {
+            shared.pace().await;
             let newest: redis::RedisResult<Vec<u64>> = redis::cmd("LRANGE")
                 .arg(&list)
                 .arg(-3)

@@ -21,6 +21,8 @@ const FOLD_AT: u64 = 2 << 20;
 const VALUE: usize = 1024;
 /// How many there are of them.
 const KEYS: u32 = 2000;
+/// Each pipeline costs the nodes one append, so the load sends several rounds of writes at once.
+const ROUNDS_PER_PIPELINE: u32 = 6;
 /// How long those live that are gone when their time is over, at most.
 const SHORT_LIVED: Duration = Duration::from_secs(3);
 
@@ -53,7 +55,8 @@ impl Load {
                 // What is refused during a failover is tried again over another connection.
                 let mut conn = connect(port).await;
                 while !stopped.load(Ordering::Relaxed) && write(&mut conn, n).await.is_ok() {
-                    n += 1;
+                    n += ROUNDS_PER_PIPELINE;
+                    tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -68,9 +71,14 @@ impl Drop for Load {
     }
 }
 
-async fn write(conn: &mut MultiplexedConnection, n: u32) -> redis::RedisResult<()> {
-    let key = |kind: &str| format!("{kind}:{}", n % KEYS);
+async fn write(conn: &mut MultiplexedConnection, first: u32) -> redis::RedisResult<()> {
     let mut pipe = redis::pipe();
+    (first..first + ROUNDS_PER_PIPELINE).for_each(|n| add_round(&mut pipe, n));
+    pipe.query_async::<()>(conn).await
+}
+
+fn add_round(pipe: &mut redis::Pipeline, n: u32) {
+    let key = |kind: &str| format!("{kind}:{}", n % KEYS);
     pipe.cmd("SET")
         .arg(key("s"))
         .arg(format!("{n}-").repeat(VALUE / 8))
@@ -107,7 +115,6 @@ async fn write(conn: &mut MultiplexedConnection, n: u32) -> redis::RedisResult<(
         .arg(1 + n % SHORT_LIVED.as_millis() as u32)
         .ignore();
     pipe.cmd("DEL").arg(format!("h:{}", (n * 7) % KEYS)).ignore();
-    pipe.query_async::<()>(conn).await
 }
 
 fn size_of(dir: &Path) -> u64 {
@@ -340,6 +347,7 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
             }
         })
         .await;
+        tokens.full_speed_for(Duration::from_secs(2));
         dice.pause(0, 1500).await;
         let victim = match dice.roll(5) {
             0 => "replay-1".to_owned(),

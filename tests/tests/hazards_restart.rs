@@ -161,6 +161,7 @@ async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_
         all_linked(&cluster).await;
     }
     // And all of them at once.
+    tokens.progress(200, SOON).await;
     for name in ["journal-1", "journal-2", "journal-3"] {
         cluster.kill(name);
     }

@@ -66,6 +66,8 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     })
     .await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "merge");
+    // The kills follow a merge, and must meet writes in flight.
+    tokens.full_speed_for(6 * SOON);
     tokens.progress(100, SOON).await;
     merges(&cluster, 8).await;
     for node in NODES {

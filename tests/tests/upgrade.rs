@@ -8,6 +8,7 @@ mod journals;
 
 use cluster::{Cluster, SOON, Version};
 use redoubt_tests::{Outcome, Server, Tokens, binary, connect, wait_equal, write_all_types};
+use std::time::Duration;
 
 /// Clients of both cells. The standby passes its clients on, so they cross versions too.
 struct Load([Tokens; 2]);
@@ -19,9 +20,15 @@ impl Load {
 
     /// Waits until more writes are acknowledged through each cell.
     async fn progress(&self) {
+        futures_util::future::join_all(self.0.iter().map(|tokens| tokens.progress(200, SOON))).await;
+    }
+
+    /// Hands over while writes are in flight.
+    async fn hand_over(&self, cluster: &Cluster, cli: &Version) {
         for tokens in &self.0 {
-            tokens.progress(200, SOON).await;
+            tokens.full_speed_for(Duration::from_secs(1));
         }
+        cluster.hand_over(cli).await;
     }
 
     async fn stop(self) -> Vec<Outcome> {
@@ -39,15 +46,16 @@ async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &
     load.progress().await;
     cluster.compact(to).await;
     cluster.start_node(first, to);
-    cluster.hand_over(to).await;
+    load.hand_over(cluster, to).await;
     load.progress().await;
 
     // Nodes of both versions elect the next leader.
     cluster.healthy(to).await;
+    load.progress().await;
     cluster.stop_node(leader).await;
     load.progress().await;
     cluster.start_node(leader, to);
-    cluster.hand_over(from).await;
+    load.hand_over(cluster, from).await;
     load.progress().await;
     cluster.healthy(from).await;
     cluster.compact(from).await;
@@ -66,7 +74,7 @@ async fn replace_cells(cluster: &mut Cluster, load: &Load, from: &Version, to: &
     load.progress().await;
     cluster.compact(to).await;
 
-    cluster.hand_over(from).await;
+    load.hand_over(cluster, from).await;
     load.progress().await;
     cluster.replace_cell(writer, to).await;
     cluster.healthy(to).await;

@@ -177,7 +177,8 @@ impl File for SimFile {
 
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
         let mut sim = self.alive_for_writing()?;
-        let mut bytes: Vec<u8> = bufs.iter().flat_map(|b| b.iter().copied()).collect();
+        let mut bytes = Vec::new();
+        bufs.iter().for_each(|buf| bytes.extend_from_slice(buf));
         let off_before = sim.faults.is_off();
         let verdict = sim.faults.begin(Call::Write);
         if off_before {

@@ -5,12 +5,16 @@ use super::{SOON, names};
 use futures_util::future::join_all;
 use redoubt_tests::{Cell, Dice, NodeSet, Program, Server, Tokens, eventually, redoubt, wait_equal};
 use rustix::process::Signal;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Editlogs are small and none is retained, so compaction trims, and a new node needs a snapshot and a base.
-/// Merging is off: a node trims whole files, and can't trim one that was merged across the base.
-const FLAGS: &str =
-    "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --merge-bytes 0 --retain-seconds 0 --retain-bytes 0";
+const FLAGS: &str = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --retain-seconds 0 --retain-bytes 0 \
+    --merge-bytes 256KiB --merge-every 1s";
+/// A node trims whole files. These writes exceed `--merge-bytes` together, so at least one file ends before the next base.
+/// Each write fits into one entry, because a log can't begin inside a transaction.
+const FILLERS: usize = 10;
+const FILLER_BYTES: usize = 40_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -50,16 +54,27 @@ impl CellLoad {
         }
     }
 
-    /// Fills a few editlogs, compacts, and waits until no node has the journal's first byte.
+    /// Fills a few editlogs, lets the nodes merge them, compacts, and waits until no node has the journal's first byte.
     async fn compact(&self, nodes: &NodeSet) {
         let mut fill = redis::cmd("SET");
         fill.arg(format!("filler:{}", self.journal))
-            .arg(vec![b'x'; 200_000]);
-        eventually("a large write", SOON, || async {
-            fill.exec_async(&mut redoubt_tests::try_connect(self.cell.port).await?)
-                .await
-        })
-        .await;
+            .arg(vec![b'x'; FILLER_BYTES]);
+        for _ in 0..FILLERS {
+            eventually("a large write", SOON, || async {
+                fill.exec_async(&mut redoubt_tests::try_connect(self.cell.port).await?)
+                    .await
+            })
+            .await;
+        }
+        // A named journal merges no more than the size of one editlog, so it leaves these files alone.
+        if self.journal == "default" {
+            for node in 0..3 {
+                eventually("a merged file", SOON, || async {
+                    find_merged_file(&nodes.data_dir(node))
+                })
+                .await;
+            }
+        }
         let client = nodes.client(&self.journal);
         let tail = client.describe(SOON).await.unwrap().position.tail.get();
         eventually("a level replica", SOON, || async {
@@ -115,6 +130,16 @@ impl CellLoad {
         nodes.run(&["verify", "--journal", journal]).await;
         outcome.acked_count()
     }
+}
+
+/// Each merged file has a `contents-` file beside it.
+fn find_merged_file(dir: &Path) -> Result<(), String> {
+    let files = std::fs::read_dir(dir).unwrap().flatten();
+    let names: Vec<_> = files
+        .map(|file| file.file_name().to_string_lossy().into_owned())
+        .collect();
+    let found = names.iter().any(|name| name.starts_with("contents-"));
+    found.then_some(()).ok_or_else(|| format!("{names:?}"))
 }
 
 struct Trial {

@@ -36,8 +36,12 @@ async fn a_failed_write_or_sync_ends_the_node() {
         within("bootstrap", bootstrap(&addresses)).await.unwrap();
         let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();
         let mut written = Written::default();
+        let syncs = files.calls(Call::Sync);
         let breaks = async {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            // After these syncs, the node has filled its editlog with zeros and has acknowledged some appends.
+            while files.calls(Call::Sync) < syncs + 10 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             files.fail_nth(call, 1, fault);
             std::future::pending().await
         };

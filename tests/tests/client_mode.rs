@@ -112,14 +112,26 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
     let late = Feed::new(cluster, Server::start(&[]).await);
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
-    let writers = Writers::start(cluster, dice.roll(1 << 30), false);
+    let mut writers = Writers::start(cluster, dice.roll(1 << 30), false);
+    let mut commands = 0;
     let mut logs = [String::new(), String::new()];
     for kill in 0..kills {
         if kill == kills / 5 {
             run(&mut client, "FLUSHALL").await;
         }
         // In the midst of the stream, and again: who has a part of the one before goes on with that.
-        if kill == kills / 4 || kill == kills * 3 / 4 {
+        if kill == kills / 4 {
+            // The random commands flush often, and leave few keys. A slow replay needs longer for this base than it lives.
+            commands += writers.stop().await;
+            let keys: Vec<_> = (0..1000).map(|n| (format!("filler:{n}"), n)).collect();
+            redis::cmd("MSET")
+                .arg(keys)
+                .exec_async(&mut client)
+                .await
+                .unwrap();
+            cluster.fold().await;
+            writers = Writers::start(cluster, dice.roll(1 << 30), false);
+        } else if kill == kills * 3 / 4 {
             cluster.fold().await;
         }
         let from_base = kill >= kills / 4 && kill % 2 == 0;
@@ -134,6 +146,17 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
             args = vec!["--max-commands-per-second", "400"];
         }
         let replay = feed.start(&args);
+        // This replay must find the part of the base before it is killed, however slowly it starts.
+        if from_base && (kill / 2) % 3 == 1 {
+            let starts = |log: &str| {
+                log.matches("giving it the journal's base").count() + log.matches("following into it").count()
+            };
+            eventually("a replay that has read the target", SOON, || async {
+                let log = replay.log();
+                (starts(&log) > starts(&logs[1])).then_some(()).ok_or(log)
+            })
+            .await;
+        }
         if anew {
             eventually("a part of the base", SOON, || async {
                 let mut target = feed.server.connect().await;
@@ -146,7 +169,7 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
         logs[usize::from(from_base)] = replay.log();
         replay.kill().await;
     }
-    let commands = writers.stop().await;
+    commands += writers.stop().await;
     let_short_times_end(&mut client).await;
     for feed in [first, late] {
         feed.assert_equal_at_the_end(cluster).await;

@@ -34,7 +34,7 @@ impl Bench {
         let fold = FoldConfig {
             tls: None,
             scratch: ScratchConfig {
-                server: "/usr/bin/redis-server".into(),
+                server: "redis-server".into(),
                 modules: Vec::new(),
                 dir: dir.path().to_owned(),
             },
@@ -242,7 +242,7 @@ async fn what_a_killed_replay_left_is_removed_by_the_next() {
         Command::new(env!("CARGO_BIN_EXE_redoubt-replay"))
             .args(["--listen", &format!("127.0.0.1:{port}")])
             .args(["--endpoints", &node.endpoint, "--fold-bytes-per-second", "65536"])
-            .args(["--redis-server", "/usr/bin/redis-server", "--fold-dir"])
+            .args(["--redis-server", "redis-server", "--fold-dir"])
             .arg(dir.path())
             .stderr(Stdio::null())
             .kill_on_drop(true)

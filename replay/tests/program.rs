@@ -3,6 +3,7 @@
 use crate::common::journal::FakeJournal;
 use crate::common::redis::Redis;
 use redoubt_env::ports::free_port;
+use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
@@ -47,7 +48,7 @@ async fn it_serves_until_a_signal_and_then_stops_at_once() {
     let node = journal.node("journal-1", None).await;
     journal.promote('b');
     let tail = journal.append(&[&["SELECT", "0"], &["SET", "k", "v"]]);
-    for signal in ["-TERM", "-INT"] {
+    for signal in [Signal::TERM, Signal::INT] {
         let port = free_port().to_string();
         let program = start(&[
             "--listen",
@@ -58,15 +59,8 @@ async fn it_serves_until_a_signal_and_then_stops_at_once() {
         let redis = Redis::start(&["--replicaof", &format!("127.0.0.1 {port}")]).await;
         redis.fed_to(tail).await;
         assert_eq!(redis.call(&["GET", "k"]).await, "v");
-        let pid = program.id().unwrap().to_string();
-        assert!(
-            Command::new("kill")
-                .args([signal, &pid])
-                .status()
-                .await
-                .unwrap()
-                .success()
-        );
+        let pid = Pid::from_raw(program.id().unwrap() as i32).unwrap();
+        kill_process(pid, signal).unwrap();
         let (output, log) = ended(program).await;
         assert!(output.status.success(), "{log}");
         assert_eq!(log.matches("full sync").count(), 1, "{log}");

@@ -53,7 +53,7 @@ pub use linear::{Did, Operation, is_linearizable};
 pub use marker::Marker;
 pub use node_set::NodeSet;
 pub use past::{assert_any_moment_is_restored, restore};
-pub use program::{Program, binary, redoubt, redoubt_in};
+pub use program::{Program, binary, on_path, redoubt, redoubt_in};
 pub use raw::Raw;
 pub use redoubt_env::planted::assert_catches;
 pub use redoubt_env::ports::{free_address, free_base, free_port};

@@ -22,6 +22,18 @@ pub fn binary(name: &str) -> PathBuf {
         .join(name)
 }
 
+/// Finds another project's program on the PATH.
+///
+/// # Panics
+/// If the PATH lacks it.
+pub fn on_path(name: &str) -> PathBuf {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    // A user's PATH may lack this directory.
+    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+    let found = dirs.map(|dir| dir.join(name)).find(|file| file.is_file());
+    found.unwrap_or_else(|| panic!("{name} is not on the PATH: run the tests through `make`"))
+}
+
 /// Plants `bugs` in what `command` starts, beside those of the test's own environment, has it log, and sets a proxy's threads.
 pub(crate) fn plant(command: &mut Command, bugs: &str) {
     let own = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// The server of the system, where a program is asked for.
-pub const REDIS_SERVER: &str = "/usr/bin/redis-server";
+/// The default server, which is found on the PATH.
+pub const REDIS_SERVER: &str = "redis-server";
 
 /// A redis-server that ends with its handle.
 pub struct Server {

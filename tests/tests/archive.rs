@@ -1,14 +1,13 @@
 //! When no journal node is left, any moment can be restored from the archive alone.
 
 use redoubt_tests::{
-    Aside, ClientProgram, DevCluster, Dice, Options, Program, Server, Tokens, connect, eventually, flip,
-    free_address, held, run, shown, summary, wait_equal, write_all_types,
+    Aside, ClientProgram, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, connect,
+    eventually, flip, free_address, held, run, shown, summary, wait_equal, write_all_types,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
-const REDIS: &str = "/usr/bin/redis-server";
 
 fn options(url: &str) -> Options {
     let args = [
@@ -113,7 +112,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
             "--rdb",
             &rdb,
             "--redis-server",
-            REDIS,
+            REDIS_SERVER,
         ];
         let (code, out, err) = cluster.redoubt(&args).await;
         assert_eq!(code, 0, "{to} {value}: {out}{err}");
@@ -121,7 +120,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
             out.contains(&format!("up to offset {end} ")),
             "{to} {value}: {out}"
         );
-        let replayed = aside.replayed(Path::new(REDIS), end).await;
+        let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
         let (made, expected) = (summary(&file), held(&replayed.server).await);
         assert_eq!(
             (made.digest, made.keys),
@@ -134,7 +133,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     assert!(out.lines().count() >= groups.len(), "all of it can be read");
 
     // Into a server that can't be told REPLICAOF, as an ordinary client.
-    let target = Server::start_debuggable(Path::new(REDIS), &[]).await;
+    let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let into = format!("redis://{}", target.address());
     let log = dir.path().join("replay.log");
     for args in [
@@ -146,7 +145,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     }
     let mut conn = target.connect().await;
     run(&mut conn, "DEL redoubt:position").await;
-    let replayed = aside.replayed(Path::new(REDIS), tail).await;
+    let replayed = aside.replayed(Path::new(REDIS_SERVER), tail).await;
     let mut expected = replayed.server.connect().await;
     run(&mut expected, "REPLICAOF NO ONE").await;
     wait_equal(&mut conn, &mut expected).await;

@@ -69,7 +69,8 @@ async fn haproxy_follows_the_cell_that_serves() {
     let file = dir.path().join("haproxy.cfg");
     std::fs::write(&file, configuration(&cluster, port)).unwrap();
     let args = ["-db", "-f", &file.to_string_lossy()];
-    let haproxy = Program::start("/usr/sbin/haproxy", &args, &dir.path().join("haproxy.log"));
+    let program = redoubt_tests::on_path("haproxy");
+    let haproxy = Program::start(program.to_str().unwrap(), &args, &dir.path().join("haproxy.log"));
     let first = counts(port).await;
     let endpoints = cluster.endpoints().join(",");
     for _ in 0..2 {

@@ -209,7 +209,8 @@ async fn before_the_first_write_there_is_nothing_to_restore_and_that_is_said() {
 fn relative_server() -> String {
     let here = std::env::current_dir().unwrap();
     let up = "../".repeat(here.components().count() - 1);
-    format!("{up}{}", REDIS_SERVER.trim_start_matches('/'))
+    let server = redoubt_tests::on_path(REDIS_SERVER);
+    format!("{up}{}", server.strip_prefix("/").unwrap().display())
 }
 
 #[tokio::test]

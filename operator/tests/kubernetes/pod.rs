@@ -212,6 +212,14 @@ impl Container {
     }
 }
 
+/// The host's directory with redis-server.
+fn server_dir() -> PathBuf {
+    redoubt_tests::on_path("redis-server")
+        .parent()
+        .unwrap()
+        .to_owned()
+}
+
 async fn script(node: &Node, pod: &Value, container: &Value) -> Answer<String> {
     let user = &pod["spec"]["securityContext"]["runAsUser"];
     let mut script = format!(
@@ -219,6 +227,11 @@ async fn script(node: &Node, pod: &Value, container: &Value) -> Answer<String> {
          mount --bind {HOSTS} etc/hosts; mount --bind {:?} programs\n",
         binary("")
     );
+    // An unpacked redis-server finds its libraries by their absolute paths.
+    let tools = server_dir().parent().unwrap().to_owned();
+    if !tools.starts_with("/usr") {
+        script += &format!("mkdir -p .{tools:?}; mount --bind {tools:?} .{tools:?}\n");
+    }
     for mount in each(&container["volumeMounts"]) {
         let volume = each(&pod["spec"]["volumes"]).find(|volume| volume["name"] == mount["name"]);
         let source = volume::prepare(node, pod, volume.unwrap()).await?;
@@ -240,7 +253,10 @@ async fn variables(
     ip: &str,
 ) -> Answer<BTreeMap<String, String>> {
     let given = [
-        ("PATH", "/programs:/usr/local/bin:/usr/bin"),
+        (
+            "PATH",
+            &*format!("/programs:{}:/usr/local/bin:/usr/bin", server_dir().display()),
+        ),
         ("TMPDIR", "/var/lib/redoubt"),
         ("KUBERNETES_SERVICE_HOST", &format!("10.78.{}.1", node.number)),
         ("KUBERNETES_SERVICE_PORT", &GATE_PORT.to_string()),

@@ -25,7 +25,7 @@ impl Redis {
     }
 
     fn spawn(dir: &TempDir, port: u16, args: &[&str]) -> Child {
-        Command::new("/usr/bin/redis-server")
+        Command::new("redis-server")
             .args([
                 "--port",
                 &port.to_string(),
@@ -65,7 +65,7 @@ impl Redis {
 
     /// Runs one command and returns what redis-cli prints.
     pub async fn call(&self, args: &[&str]) -> String {
-        let mut cli = Command::new("/usr/bin/redis-cli");
+        let mut cli = Command::new("redis-cli");
         cli.args(["-p", &self.port.to_string()])
             .args(args)
             .stderr(Stdio::null())

@@ -1,7 +1,7 @@
 //! What runs on the hosts, as a person would start it.
 
 use super::net::{CELLS, Host, IP, NODES};
-use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, redoubt};
+use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt};
 use rustix::process::{Pid, Signal};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -138,9 +138,10 @@ impl Programs {
     fn begin(&mut self, host: Host, program: &'static str, args: &[&str]) {
         let name = Name {
             host: host.name,
-            program: program.rsplit('/').next().unwrap(),
+            program,
         };
-        let path = binary(program).to_string_lossy().into_owned();
+        let find = if program == REDIS_SERVER { on_path } else { binary };
+        let path = find(program).to_string_lossy().into_owned();
         let command: Vec<String> = [path]
             .into_iter()
             .chain(args.iter().map(|a| (*a).to_owned()))

@@ -17,7 +17,7 @@ async fn with(plan: Plan) -> (Lab, Client, Client) {
     // Both share the connection by then, so what the server says of its commands is known.
     writer.send("PING\r\n").await;
     writer.expect("+PONG\r\n").await;
-    writer.send("MSET a 1 b 1\r\n").await;
+    lab.write(&mut writer, "MSET a 1 b 1\r\n").await;
     writer.expect_silence().await;
     lab.commit_all().await;
     writer.expect("+OK\r\n").await;
@@ -29,7 +29,7 @@ async fn with(plan: Plan) -> (Lab, Client, Client) {
 #[tokio::test]
 async fn h21_a_read_waits_only_for_effects_on_its_keys() {
     let (lab, mut writer, mut reader) = committed().await;
-    writer.send("SET a 2\r\n").await;
+    lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     for (ask, answer) in [
         ("GET b", "$1\r\n1\r\n"),
@@ -55,7 +55,7 @@ async fn h21_a_read_waits_only_for_effects_on_its_keys() {
 #[tokio::test]
 async fn h21_a_read_of_more_than_it_names_waits() {
     let (lab, mut writer, _) = committed().await;
-    writer.send("SET a 2\r\n").await;
+    lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     for ask in [
         "DBSIZE",
@@ -153,7 +153,7 @@ async fn h21_a_read_that_was_only_ahead_of_capture_leaves_when_that_has_come() {
 #[tokio::test]
 async fn a_read_never_passes_what_its_client_sent_before() {
     let (lab, _, mut reader) = committed().await;
-    reader.send("SET a 2\r\nGET b\r\n").await;
+    lab.write(&mut reader, "SET a 2\r\nGET b\r\n").await;
     reader.expect_silence().await;
     reader.send("GET b\r\n").await;
     reader.expect_silence().await;
@@ -164,10 +164,10 @@ async fn a_read_never_passes_what_its_client_sent_before() {
 #[tokio::test]
 async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
     let (lab, mut writer, mut reader) = committed().await;
-    reader.send("SET c 2\r\nGET b\r\n").await;
+    lab.write(&mut reader, "SET c 2\r\nGET b\r\n").await;
     reader.expect_silence().await;
     let written = lab.offset().await;
-    writer.send("SET a 3\r\n").await;
+    lab.write(&mut writer, "SET a 3\r\n").await;
     writer.expect_silence().await;
     reader.send("GET b\r\n").await;
     reader.expect_silence().await;
@@ -185,7 +185,7 @@ async fn h14_a_clean_read_is_of_the_present_too() {
     };
     let (lab, mut writer, mut reader) = with(plan).await;
     lab.env.sleep(Duration::from_secs(2)).await;
-    writer.send("SET a 2\r\n").await;
+    lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     reader.send("GET b\r\n").await;
     reader.expect_silence().await;
@@ -201,7 +201,7 @@ async fn without_clean_reads_every_read_waits() {
         ..Plan::default()
     };
     let (lab, mut writer, mut reader) = with(plan).await;
-    writer.send("SET a 2\r\n").await;
+    lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     reader.send("GET b\r\n").await;
     reader.expect_silence().await;

@@ -1,7 +1,6 @@
 //! The client path where each client has a connection of its own.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
-mod capture;
 #[expect(
     dead_code,
     reason = "clean reads, which the program `shared` tests, need the rest"
@@ -9,7 +8,6 @@ mod capture;
 mod lab;
 mod large;
 mod path;
-mod station;
 
 use lab::{Lab, Plan, SOON};
 use redoubt_proxy::session::EndReason;

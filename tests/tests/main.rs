@@ -12,6 +12,7 @@ mod asked;
 mod bad_input;
 mod bad_input_to_the_journal;
 mod caches;
+mod capture;
 mod client_mode;
 mod client_mode_access;
 mod client_mode_base;

@@ -6,6 +6,10 @@
     reason = "helpers of tests: a failure is the test's"
 )]
 
+mod server;
+
+pub(crate) use server::Server;
+
 use bytes::BytesMut;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Task};
@@ -15,18 +19,14 @@ use redoubt_proxy::client::places::Places;
 use redoubt_proxy::client::{self, Options};
 use redoubt_proxy::hold::Hold;
 use redoubt_proxy::session::Session;
-use redoubt_proxy::upstream::{Control, Upstream, fence};
-use redoubt_resp::info::{parse_info, parse_replication, parse_server};
+use redoubt_proxy::upstream::fence;
+use redoubt_resp::info::{parse_replication, parse_server};
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::{Db, Epoch, HolderId, Offset, ReplId, RunId};
-use std::path::Path;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
 /// For whatever must happen.
@@ -34,118 +34,6 @@ pub(crate) const SOON: Duration = Duration::from_secs(10);
 /// For whatever must not happen: long beside a fence (under 1 ms), short for the test.
 pub(crate) const A_WHILE: Duration = Duration::from_millis(150);
 const LEASE: Duration = Duration::from_secs(3600);
-
-/// A redis-server that is killed with this.
-pub(crate) struct Server {
-    child: Child,
-    pub(crate) addr: String,
-    dir: TempDir,
-}
-
-impl Server {
-    pub(crate) async fn start(env: &Env) -> Self {
-        let addr = redoubt_env::ports::free_address();
-        let dir = TempDir::new().unwrap();
-        let child = spawn(&addr, dir.path());
-        let server = Server { child, addr, dir };
-        server.become_ready(env).await;
-        server
-    }
-
-    /// Kills the server and starts another at the same address, which begins empty.
-    pub(crate) async fn replace(&mut self, env: &Env) {
-        self.kill().await;
-        self.child = spawn(&self.addr, self.dir.path());
-        self.become_ready(env).await;
-    }
-
-    async fn become_ready(&self, env: &Env) {
-        for _ in 0..6000 {
-            if let Ok(mut control) = Control::connect(env, &self.upstream(), SOON).await
-                && control
-                    .call(&[b"PING"], SOON)
-                    .await
-                    .is_ok_and(|v| v.as_str() == Some("PONG"))
-            {
-                self.begin_counting(env).await;
-                return;
-            }
-            env.sleep(Duration::from_millis(10)).await;
-        }
-        panic!("redis-server did not start");
-    }
-
-    /// A server counts offsets only once it has had a replica. Whom it has in the first run of its timer it sends a PING, which
-    /// would be counted: that run is over once it knows how much memory it uses, which it looks up just before.
-    async fn begin_counting(&self, env: &Env) {
-        let mut timer = self.control(env).await;
-        loop {
-            let info = timer.call(&[b"INFO", b"memory"], SOON).await.unwrap();
-            let info = parse_info(info.as_bytes().unwrap());
-            if info.number("used_memory_rss").unwrap() > 0 {
-                break;
-            }
-            env.sleep(Duration::from_millis(1)).await;
-        }
-        let mut replica = env.net().connect(&self.addr).await.unwrap();
-        let (mut seen, mut control) = (BytesMut::new(), self.control(env).await);
-        // One after the other: a server refuses a PSYNC while an answer is pending.
-        for (ask, answer) in [
-            ("REPLCONF capa eof capa psync2\r\n", "+OK"),
-            ("PSYNC ? -1\r\n", "+FULLRESYNC"),
-        ] {
-            replica.write_all(ask.as_bytes()).await.unwrap();
-            while !seen.windows(answer.len()).any(|w| w == answer.as_bytes()) {
-                env.timeout(SOON, replica.read_buf(&mut seen))
-                    .await
-                    .unwrap()
-                    .unwrap();
-            }
-        }
-        drop(replica);
-        loop {
-            let info = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();
-            let info = parse_replication(info.as_bytes().unwrap()).unwrap();
-            if info.connected_slaves == 0 {
-                return;
-            }
-            env.sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    pub(crate) fn upstream(&self) -> Upstream {
-        self.addr.clone().into()
-    }
-
-    pub(crate) async fn control(&self, env: &Env) -> Control {
-        Control::connect(env, &self.upstream(), SOON).await.unwrap()
-    }
-
-    pub(crate) async fn kill(&mut self) {
-        self.child.kill().await.unwrap();
-    }
-}
-
-fn spawn(addr: &str, dir: &Path) -> Child {
-    let port = addr.rsplit(':').next().unwrap();
-    let mut command = Command::new("redis-server");
-    command.args([
-        "--port",
-        port,
-        "--bind",
-        "127.0.0.1",
-        "--save",
-        "",
-        "--appendonly",
-        "no",
-        "--dir",
-    ]);
-    command
-        .arg(dir)
-        .args(["--enable-debug-command", "local", "--lua-time-limit", "20"]);
-    command.args(["--repl-diskless-sync-delay", "0", "--repl-backlog-ttl", "0"]);
-    command.stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap()
-}
 
 /// Server, session, fence task and proxy.
 pub(crate) struct Lab {
@@ -252,21 +140,17 @@ impl Lab {
         lab
     }
 
-    /// Waits until the server has this key.
-    pub(crate) async fn until_exists(&self, key: &str) {
-        let mut direct = self.direct().await;
-        let exists = async {
-            loop {
-                direct.send(format!("EXISTS {key}\r\n")).await;
-                if direct.line().await == ":1" {
-                    break;
-                }
+    /// Sends `commands`, and waits until the server has executed a write. A commit of the server's offset then covers that write.
+    pub(crate) async fn write(&self, client: &mut Client, commands: &str) {
+        let before = self.offset().await;
+        client.send(commands).await;
+        let written = async {
+            while self.offset().await == before {
+                self.env.sleep(Duration::from_millis(1)).await;
             }
         };
-        self.env
-            .timeout(SOON, exists)
-            .await
-            .expect("the key was not written");
+        let written = self.env.timeout(SOON, written).await;
+        written.expect("the server executed no write");
     }
 
     /// Waits until all clients are closed, once that was asked for.

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 async fn a_reply_is_held_until_its_effects_are_committed() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\n").await;
+    lab.write(&mut client, "SET k v\r\n").await;
     client.expect_silence().await;
     let end = lab.offset().await;
     lab.commit(Offset::new(end.get() - 1));
@@ -26,7 +26,7 @@ async fn a_reader_never_sees_what_is_not_committed() {
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
     reader.send("GET k\r\n").await;
     reader.expect("$-1\r\n").await;
-    writer.send("SET k dirty\r\n").await;
+    lab.write(&mut writer, "SET k dirty\r\n").await;
     writer.expect_silence().await;
     reader.send("GET k\r\n").await;
     reader.expect_silence().await;
@@ -43,7 +43,8 @@ async fn errors_and_pushes_are_held_as_well() {
     subscriber
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
         .await;
-    writer.send("SET k v\r\nINCR k\r\nPUBLISH c m\r\n").await;
+    lab.write(&mut writer, "SET k v\r\nINCR k\r\nPUBLISH c m\r\n")
+        .await;
     writer.expect_silence().await;
     subscriber.expect_silence().await;
     lab.commit_all().await;
@@ -130,7 +131,7 @@ async fn a_script_may_nest_its_answer_as_deep_as_the_server_lets_it() {
 async fn a_client_that_half_closes_gets_the_replies_that_remain() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\nGET k\r\n").await;
+    lab.write(&mut client, "SET k v\r\nGET k\r\n").await;
     client.conn.shutdown().await.unwrap();
     client.expect_silence().await;
     lab.commit_all().await;
@@ -141,7 +142,7 @@ async fn a_client_that_half_closes_gets_the_replies_that_remain() {
 async fn when_the_server_closes_what_is_held_is_delivered_first() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\nQUIT\r\n").await;
+    lab.write(&mut client, "SET k v\r\nQUIT\r\n").await;
     client.expect_silence().await;
     lab.commit_all().await;
     assert_eq!(client.rest().await, b"+OK\r\n+OK\r\n");
@@ -202,8 +203,7 @@ fn press(session: &Session, on: bool) {
 async fn backpressure_stops_requests_but_not_replies() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\n").await;
-    lab.until_exists("k").await;
+    lab.write(&mut client, "SET k v\r\n").await;
     client.expect_silence().await;
     press(&lab.session, true);
     client.send("INCR n\r\n").await;
@@ -375,8 +375,7 @@ async fn h09_a_promotion_from_outside_ends_the_session_and_drops_what_is_held() 
 async fn when_the_server_dies_what_is_held_is_delivered_if_it_gets_committed() {
     let mut lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\n").await;
-    lab.until_exists("k").await;
+    lab.write(&mut client, "SET k v\r\n").await;
     client.expect_silence().await;
     let end = lab.offset().await;
     lab.server.kill().await;

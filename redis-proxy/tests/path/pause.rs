@@ -150,7 +150,7 @@ async fn who_waits_for_a_pause_is_not_past_the_deadline_and_a_session_that_ends_
 async fn replies_of_what_was_executed_before_a_pause_leave_during_it() {
     let lab = Lab::new().await;
     let (mut one, mut other) = (lab.client().await, lab.client().await);
-    other.send("SET k v\r\n").await;
+    lab.write(&mut other, "SET k v\r\n").await;
     other.expect_silence().await;
     one.send("CLIENT PAUSE 60000\r\n").await;
     one.expect_silence().await;

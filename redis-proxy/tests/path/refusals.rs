@@ -137,7 +137,7 @@ async fn protocol_errors_are_answered_as_the_server_itself_does_behind_what_is_h
         direct.send_as_it_is(&bad).await;
         let error = direct.rest().await;
         assert!(error.starts_with(b"-ERR Protocol error"), "{error:?}");
-        client.send("SET k v\r\n").await;
+        lab.write(&mut client, "SET k v\r\n").await;
         client.send_as_it_is(&bad).await;
         client.expect_silence().await;
         lab.commit_all().await;

@@ -8,7 +8,8 @@ use std::time::Duration;
 async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\nWAIT 1 0\r\nWAITAOF 1 1 0\r\n").await;
+    lab.write(&mut client, "SET k v\r\nWAIT 1 0\r\nWAITAOF 1 1 0\r\n")
+        .await;
     client.expect_silence().await;
     lab.commit_all().await;
     client.expect("+OK\r\n:1\r\n*2\r\n:1\r\n:1\r\n").await;

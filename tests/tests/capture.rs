@@ -1,8 +1,11 @@
 //! Capture against a real redis-server, into a real journal node: the same bytes whatever is cut, and never
 //! from another server or past a gap.
 
-use crate::lab::{SOON, Server};
-use crate::station::{Station, effects_of, target};
+#[expect(dead_code, reason = "the proxy's own tests use the rest")]
+#[path = "../../redis-proxy/tests/lab/server.rs"]
+mod server;
+mod station;
+
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_proxy::capture::link::{AttachError, Link, Target};
@@ -10,7 +13,11 @@ use redoubt_proxy::capture::overlap::{self, OverlapError};
 use redoubt_proxy::session::EndReason;
 use redoubt_types::limits::BACKLOG_BYTES;
 use redoubt_types::{Offset, ReplId, RunId};
+use server::Server;
+use station::{Station, effects_of, target};
 use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn a_link_resumes_after_a_cut_with_identical_bytes() {
@@ -350,7 +357,6 @@ async fn h16_the_overlap_is_compared_with_the_journals_own_bytes() {
     );
 }
 
-#[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_the_planted_bugs_of_capture() {
     for (test, bug) in [

@@ -1,14 +1,9 @@
-//! A session on a real redis-server whose appends go to a real journal of one node, all but the server in this
-//! process.
-#![expect(clippy::unwrap_used, reason = "helpers of tests: a failure is the test's")]
+//! A capture session in this process, between a real redis-server and a real journal of one node.
 
-use crate::lab::{SOON, Server};
+use super::{SOON, Server};
 use bytes::BytesMut;
 use redoubt_client::{AppendStart, Client, ClientConfig, Session as SessionRecord, TailEvent};
 use redoubt_env::{Env, Task};
-use redoubt_journal::base::{FoldAfter, Retention};
-use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
-use redoubt_journal::segment::Options;
 use redoubt_proxy::append::Append;
 use redoubt_proxy::append::keeper::LeaseKeeper;
 use redoubt_proxy::append::lease::LeaseTerms;
@@ -19,12 +14,13 @@ use redoubt_proxy::hold::Hold;
 use redoubt_proxy::session::{EndReason, Session};
 use redoubt_proxy::upstream::Control;
 use redoubt_resp::info::{parse_info, parse_replication, parse_server};
+use redoubt_tests::Program;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::{HolderId, JournalName, LineageStep, Offset};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 const TERMS: LeaseTerms = LeaseTerms {
     duration: Duration::from_secs(3),
@@ -71,9 +67,6 @@ pub(crate) async fn target(env: &Env, server: &Server) -> Target {
     }
 }
 
-/// What stops a journal node, and its end.
-type Node = (watch::Sender<bool>, oneshot::Receiver<()>);
-
 pub(crate) struct Station {
     pub(crate) env: Env,
     pub(crate) server: Server,
@@ -81,7 +74,7 @@ pub(crate) struct Station {
     pub(crate) target: Target,
     pub(crate) client: Client,
     pub(crate) session: Arc<Session>,
-    node: Option<Node>,
+    node: Option<Program>,
     address: String,
     capture: Task<EndReason>,
     stop: watch::Sender<bool>,
@@ -101,7 +94,7 @@ impl Station {
         );
         let address = redoubt_env::ports::free_address();
         let dir = TempDir::new().unwrap();
-        let node = node(&env, &address, &dir);
+        let node = node(&address, &dir);
         let config = ClientConfig {
             endpoints: vec![address.clone()],
             journal: JournalName::default(),
@@ -213,55 +206,19 @@ impl Station {
     }
 
     pub(crate) async fn stop_journal(&mut self) {
-        let (stop, node) = self.node.take().unwrap();
-        stop.send_replace(true);
-        self.env.timeout(SOON, node).await.unwrap().unwrap();
+        let stopped = self.node.take().unwrap().stop();
+        assert!(self.env.timeout(SOON, stopped).await.unwrap().success());
     }
 
     pub(crate) async fn start_journal(&mut self) {
-        self.node = Some(node(&self.env, &self.address, &self.dir));
+        self.node = Some(node(&self.address, &self.dir));
     }
 }
 
-/// A journal node with a thread and a runtime of its own: with them go the connections that it serves.
-fn node(env: &Env, address: &str, dir: &TempDir) -> Node {
-    let config = NodeConfig {
-        name: "j1".to_owned(),
-        address: address.to_owned(),
-        metrics: None,
-        peers: Vec::new(),
-        dir: dir.path().join("journal"),
-        metadata: MetadataStore::Sled,
-        checkpoint_every: CheckpointEvery::default(),
-        storage: Options {
-            segment_bytes: 16 * 1024 * 1024,
-            ..Options::default()
-        },
-        fold_after: FoldAfter::default(),
-        retention: Retention::default(),
-        archive: None,
-        tls: Default::default(),
-        ports: Default::default(),
-        limits: Default::default(),
-    };
-    let (stop, mut stopped) = watch::channel(false);
-    let (done, ended) = oneshot::channel();
-    let run = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        let stopped = async move {
-            let _ = stopped.wait_for(|s| *s).await;
-        };
-        runtime
-            .block_on(redoubt_journal::server::run(Env::real(), config, stopped))
-            .unwrap();
-        drop(runtime);
-        let _ = done.send(());
-    };
-    env.spawn_thread("journal", run).unwrap();
-    (stop, ended)
+fn node(address: &str, dir: &TempDir) -> Program {
+    let data = format!("--dir={}", dir.path().join("journal").display());
+    let args = ["--name=j1", "--listen", address, &data, "--editlog-bytes=16MiB"];
+    Program::start("redoubt-journal", &args, &dir.path().join("journal.log"))
 }
 
 /// Epoch, records and lease of a session that begins at the target.

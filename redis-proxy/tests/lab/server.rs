@@ -1,0 +1,125 @@
+//! A real redis-server that counts replication offsets from 0. The system tests of capture use this file too.
+
+use super::SOON;
+use bytes::BytesMut;
+use redoubt_env::Env;
+use redoubt_proxy::upstream::{Control, Upstream};
+use redoubt_resp::info::{parse_info, parse_replication};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
+
+/// A redis-server that is killed with this.
+pub(crate) struct Server {
+    child: Child,
+    pub(crate) addr: String,
+    dir: TempDir,
+}
+
+impl Server {
+    pub(crate) async fn start(env: &Env) -> Self {
+        let addr = redoubt_env::ports::free_address();
+        let dir = TempDir::new().unwrap();
+        let child = spawn(&addr, dir.path());
+        let server = Server { child, addr, dir };
+        server.become_ready(env).await;
+        server
+    }
+
+    /// Kills the server and starts another at the same address, which begins empty.
+    pub(crate) async fn replace(&mut self, env: &Env) {
+        self.kill().await;
+        self.child = spawn(&self.addr, self.dir.path());
+        self.become_ready(env).await;
+    }
+
+    async fn become_ready(&self, env: &Env) {
+        for _ in 0..6000 {
+            if let Ok(mut control) = Control::connect(env, &self.upstream(), SOON).await
+                && control
+                    .call(&[b"PING"], SOON)
+                    .await
+                    .is_ok_and(|v| v.as_str() == Some("PONG"))
+            {
+                self.begin_counting(env).await;
+                return;
+            }
+            env.sleep(Duration::from_millis(10)).await;
+        }
+        panic!("redis-server did not start");
+    }
+
+    /// A server counts offsets only once it has had a replica. Whom it has in the first run of its timer it sends a PING, which
+    /// would be counted: that run is over once it knows how much memory it uses, which it looks up just before.
+    async fn begin_counting(&self, env: &Env) {
+        let mut timer = self.control(env).await;
+        loop {
+            let info = timer.call(&[b"INFO", b"memory"], SOON).await.unwrap();
+            let info = parse_info(info.as_bytes().unwrap());
+            if info.number("used_memory_rss").unwrap() > 0 {
+                break;
+            }
+            env.sleep(Duration::from_millis(1)).await;
+        }
+        let mut replica = env.net().connect(&self.addr).await.unwrap();
+        let (mut seen, mut control) = (BytesMut::new(), self.control(env).await);
+        // One after the other: a server refuses a PSYNC while an answer is pending.
+        for (ask, answer) in [
+            ("REPLCONF capa eof capa psync2\r\n", "+OK"),
+            ("PSYNC ? -1\r\n", "+FULLRESYNC"),
+        ] {
+            replica.write_all(ask.as_bytes()).await.unwrap();
+            while !seen.windows(answer.len()).any(|w| w == answer.as_bytes()) {
+                env.timeout(SOON, replica.read_buf(&mut seen))
+                    .await
+                    .unwrap()
+                    .unwrap();
+            }
+        }
+        drop(replica);
+        loop {
+            let info = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();
+            let info = parse_replication(info.as_bytes().unwrap()).unwrap();
+            if info.connected_slaves == 0 {
+                return;
+            }
+            env.sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    pub(crate) fn upstream(&self) -> Upstream {
+        self.addr.clone().into()
+    }
+
+    pub(crate) async fn control(&self, env: &Env) -> Control {
+        Control::connect(env, &self.upstream(), SOON).await.unwrap()
+    }
+
+    pub(crate) async fn kill(&mut self) {
+        self.child.kill().await.unwrap();
+    }
+}
+
+fn spawn(addr: &str, dir: &Path) -> Child {
+    let port = addr.rsplit(':').next().unwrap();
+    let mut command = Command::new("redis-server");
+    command.args([
+        "--port",
+        port,
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--appendonly",
+        "no",
+        "--dir",
+    ]);
+    command
+        .arg(dir)
+        .args(["--enable-debug-command", "local", "--lua-time-limit", "20"]);
+    command.args(["--repl-diskless-sync-delay", "0", "--repl-backlog-ttl", "0"]);
+    command.stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap()
+}

@@ -7,12 +7,12 @@ up=$($picked --dry-run --no-print-directory -C "$REPOSITORY" | tail -n 1)
 spawn up bash -c "$up"
 eventually test -e .redoubt/cluster.json
 
+run 'export PATH'
+is "$PWD/target/release/redoubt" command -v redoubt
 run 'set greeting'
 printed '^OK$'
 run 'get greeting'
 printed '^hello$'
-run 'export PATH'
-is "$PWD/target/release/redoubt" command -v redoubt
 run 'export REDOUBT_ENDPOINTS'
 run 'redoubt status'
 printed leader

@@ -41,7 +41,7 @@ async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
     let (mut busy, mut other) = (lab.client().await, lab.client().await);
     other.send("PING\r\n").await;
     other.expect("+PONG\r\n").await;
-    let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+400000; \
+    let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
                   repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
     busy.send(format!(
         "*3\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n0\r\n",

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 const SHARED: bool = true;
 
-/// Runs for 400 ms; the last bytes are its answer.
-const SCRIPT: &str = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+400000; \
+/// Runs for 2 s, so that other commands arrive meanwhile on a busy machine too. It then increments `n`.
+const SCRIPT: &str = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
     repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
 
 /// Connections of the server that clients have, the proxy's own among them.

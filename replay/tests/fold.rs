@@ -9,7 +9,6 @@ use redoubt_proto::v1::FoldState;
 use redoubt_replay::{FoldConfig, ScratchConfig};
 use redoubt_types::{BaseChecksum, Offset};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -244,7 +243,6 @@ async fn what_a_killed_replay_left_is_removed_by_the_next() {
             .args(["--endpoints", &node.endpoint, "--fold-bytes-per-second", "65536"])
             .args(["--redis-server", "redis-server", "--fold-dir"])
             .arg(dir.path())
-            .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()
             .unwrap()

@@ -14,6 +14,8 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 const DEBUG: [&str; 2] = ["--enable-debug-command", "local"];
+/// By default a replica waits 5 s before it sends its RDB.
+const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 
 /// A journal with one node, a replay that folds, and where its scratch servers live.
 struct Bench {
@@ -51,7 +53,7 @@ impl Bench {
 
     async fn replica(&self, args: &[&str]) -> Redis {
         let master = format!("127.0.0.1 {}", self.replay.port);
-        let args = [&["--replicaof", &master, DEBUG[0], DEBUG[1]], args].concat();
+        let args = [&["--replicaof", &master][..], &DEBUG, &NO_SYNC_DELAY, args].concat();
         Redis::start(&args).await
     }
 
@@ -87,6 +89,20 @@ impl Bench {
     }
 }
 
+/// Waits until the replica holds `tail`, and the replay knows that it follows. A replica loads its base up to a second before its first
+/// acknowledgement, and a compaction in between finds no live replica.
+async fn follows(journal: &FakeJournal, replica: &Redis, tail: u64) {
+    replica.fed_to(tail).await;
+    let address = format!("127.0.0.1:{}", replica.port);
+    let is_online = async || {
+        journal
+            .reports()
+            .iter()
+            .any(|r| r.address == address && r.state == "online")
+    };
+    until("the replica is reported online", is_online).await;
+}
+
 fn is_clear(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().next().is_none()
 }
@@ -114,7 +130,7 @@ async fn h19_a_base_is_what_the_editlogs_come_to_with_the_selected_database() {
     let mut previous = None;
     for round in 0..3 {
         let tail = write_keys(journal, round * 200);
-        first.fed_to(tail).await;
+        follows(journal, &first, tail).await;
         let (replid, at, chain, groups, db) = journal.place();
         bench.fold().await.unwrap();
         let (base, from) = journal.bases.commits()[round as usize].clone();
@@ -159,11 +175,11 @@ async fn h20_what_has_expired_lives_on_in_a_base_until_the_stream_deletes_it() {
     let journal = &bench.journal;
     let first = bench.replica(&[]).await;
     let tail = journal.append(&[&["SELECT", "0"], &["SET", "cnt", "5", "PXAT", "1600000000000"]]);
-    first.fed_to(tail).await;
+    follows(journal, &first, tail).await;
     bench.fold().await.unwrap();
     journal.trim(tail);
     let tail = journal.append(&[&["INCR", "cnt"], &["PERSIST", "cnt"]]);
-    first.fed_to(tail).await;
+    follows(journal, &first, tail).await;
     bench.fold().await.unwrap();
     journal.trim(tail);
     let second = bench.replica(&[]).await;
@@ -179,7 +195,7 @@ async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
     let journal = &bench.journal;
     let replica = bench.replica(&["--replica-read-only", "no"]).await;
     let tail = write_keys(journal, 0);
-    replica.fed_to(tail).await;
+    follows(journal, &replica, tail).await;
     assert_eq!(replica.call(&["-n", "3", "SET", "k7", "tampered"]).await, "OK");
     let why = bench.fold().await.unwrap_err();
     let address = format!("127.0.0.1:{}", replica.port);
@@ -193,7 +209,7 @@ async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
         told_full_syncs(journal, &replica) == Some(2)
     })
     .await;
-    replica.fed_to(tail).await;
+    follows(journal, &replica, tail).await;
     assert_ne!(replica.call(&["-n", "3", "GET", "k7"]).await, "tampered");
     until("it is not named any more", async || {
         journal.differing().last().is_some_and(Vec::is_empty)
@@ -207,18 +223,21 @@ async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
 async fn why_nothing_is_folded_is_said() {
     let bench = Bench::new().await;
     let journal = &bench.journal;
+    // The replay checks the writer's version before its first offer, and 15 s later. This step must lie between the two checks.
+    until("the first offer", async || !journal.bases.offers().is_empty()).await;
+    journal.set_server("redis 99.0.0, 16 databases");
+    let why = bench.fold().await.unwrap_err();
+    assert!(why.contains("redis 99.0.0 or newer"), "{why}");
+    journal.set_server("redis 7.0.15, 16 databases");
     let tail = write_keys(journal, 0);
     let replica = bench.replica(&[]).await;
-    replica.fed_to(tail).await;
+    follows(journal, &replica, tail).await;
     drop(replica);
     until("nobody follows", async || journal.reports().is_empty()).await;
     let why = bench.fold().await.unwrap_err();
     assert!(why.contains("no live replica"), "{why}");
     let replica = bench.replica(&[]).await;
-    replica.fed_to(tail).await;
-    journal.set_server("redis 99.0.0, 16 databases");
-    let why = bench.fold().await.unwrap_err();
-    assert!(why.contains("redis 99.0.0 or newer"), "{why}");
+    follows(journal, &replica, tail).await;
     journal.set_server("redis 7.0.15, 2 databases");
     let why = bench.fold().await.unwrap_err();
     assert!(why.contains("commands of the journal failed"), "{why}");
@@ -262,7 +281,7 @@ async fn what_a_killed_replay_left_is_removed_by_the_next() {
         journal.append(&[&["SET", &format!("k{i}"), &large]]);
     }
     let tail = journal.append(&[&["SET", "k", "v"]]);
-    replica.fed_to(tail).await;
+    follows(&journal, &replica, tail).await;
     journal.bases.set_turn(true);
     let giving = async || {
         let offers = journal.bases.offers();

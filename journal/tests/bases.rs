@@ -508,6 +508,57 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
 }
 
 #[tokio::test]
+async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() {
+    let mut trio = Trio::start_with(NO_PAST).await;
+    let (leader, grant) = trio.acquire(7).await;
+    let value = "x".repeat(3 * LARGE_BYTES);
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
+    // The first and last fragments of a transaction are small, so each file begins with a fragment from the middle.
+    let fragments = || std::iter::once(&set[..20]).chain(set[20..].chunks(LARGE_BYTES));
+    let (mut stream, mut requests) = (Vec::new(), Vec::new());
+    // The fourth transaction stays unfinished, as on a full disk.
+    for fragment in [fragments(), fragments(), fragments(), fragments()]
+        .into_iter()
+        .flatten()
+        .take(19)
+    {
+        let chain = Chain::EMPTY.extend(&stream);
+        requests.push(append(grant.epoch, REPLID, stream.len() as u64, chain, fragment));
+        stream.extend_from_slice(fragment);
+    }
+    for request in requests {
+        let answers = send(&trio.nodes[leader], vec![request]).await;
+        assert!(answers.iter().all(|a| outcome(a).is_ok()), "{answers:?}");
+    }
+    let (client, bytes) = (client(&trio), rdb(1));
+    let base = base_at_end(&stream[..3 * set.len()], 3, &bytes);
+    for node in &trio.nodes {
+        put(&client, node, &base, &bytes).await.unwrap();
+    }
+    client.commit_base(&base, None, DEADLINE).await.unwrap();
+    for node in &trio.nodes {
+        assert_eq!(trimmed(&client, node).await, base.at().get());
+    }
+
+    // The fragments behind the cut survive a restart, and the writer finishes their transaction.
+    for i in 0..3 {
+        trio.nodes[i].stop().await;
+        trio.start_again(i).await;
+    }
+    let mut appender = client.appender(redoubt_client::AppendStart {
+        epoch: redoubt_types::Epoch::new(grant.epoch).unwrap(),
+        replid: REPLID.parse().unwrap(),
+        start: Offset::new(stream.len() as u64),
+        chain: Chain::EMPTY.extend(&stream),
+    });
+    let last = fragments().last().unwrap();
+    appender.push(Bytes::copy_from_slice(last), WallTime::from_ms(1));
+    appender.next().await.unwrap();
+    stream.extend_from_slice(last);
+    serves_the_rest(&trio, &client, base.at().get(), &stream).await;
+}
+
+#[tokio::test]
 async fn a_node_that_was_away_while_the_others_trimmed_gets_their_state_and_the_base() {
     let mut trio = Trio::start_with(NO_PAST).await;
     let mut stream = Vec::new();

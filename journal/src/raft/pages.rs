@@ -179,31 +179,47 @@ impl Pages {
         ))
     }
 
-    /// The state before entry `index`.
+    /// The state before the first of the entries `from..=to` that is not inside a transaction. `None` if all of them are.
     ///
     /// # Errors
-    /// When the log can't be read up to there, or does not reach back to it.
-    pub(super) async fn state_at(&self, machine: &Machine, index: u64) -> Result<JournalState, ReadError> {
+    /// When the log can't be read up to there, or does not reach back to `from`.
+    pub(super) async fn first_boundary(
+        &self,
+        machine: &Machine,
+        from: u64,
+        to: u64,
+    ) -> Result<Option<Checkpoint>, ReadError> {
         let cluster = machine.state().admission.cluster();
-        let mut state = self.state_before(machine, Seek::Log(index), cluster)?;
+        let mut state = self.state_before(machine, Seek::Log(from), cluster)?;
         let mut slice = TimeSlice::new(&self.env);
-        while state.next() < index {
+        let mut records = VecDeque::new();
+        loop {
             let next = state.next();
+            if next >= from
+                && let (Some(applied), Some(standing)) = (state.applied, state.admission.standing())
+            {
+                return Ok(Some(Checkpoint {
+                    applied,
+                    membership: state.membership,
+                    standing,
+                    catalog: state.catalog,
+                }));
+            }
+            if next >= to {
+                return Ok(None);
+            }
             let unreadable = |e: io::Error| ReadError::Io {
                 index: next,
                 message: e.to_string(),
             };
-            let records = self
-                .storage
-                .read(next, index, RAFT_BATCH_BYTES_MAX as u64)
-                .await?;
-            for record in records {
-                slice.yield_if_over().await;
-                let entry = entry_from_disk(record).map_err(unreadable)?;
-                state.apply(&entry, &self.env).map_err(unreadable)?;
+            if records.is_empty() {
+                records.extend(self.storage.read(next, to, RAFT_BATCH_BYTES_MAX as u64).await?);
             }
+            let record = records.pop_front().ok_or(ReadError::NotFound { index: next })?;
+            slice.yield_if_over().await;
+            let entry = entry_from_disk(record).map_err(unreadable)?;
+            state.apply(&entry, &self.env).map_err(unreadable)?;
         }
-        Ok(state)
     }
 
     /// Replays the log from the newest checkpoint before what `seek` wants, up to `end` at most. Checkpoints that are missing

@@ -4,11 +4,12 @@
 //! tomorrow. So the nodes' logs begin at different places, and whoever lacks entries that its leader has trimmed is given the state
 //! that the leader's log begins behind (openraft's snapshot), and gets the base from whoever holds it.
 //!
-//! Where the log is cut: before a file, since files are what is removed, and between two groups, since the state there must be
-//! whole. `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` dies without the question whether the base is held.
+//! The log is cut at a file's first boundary between two transactions. Only whole files can be removed, and only the state between two
+//! transactions can be saved (H3). With large values, every file begins inside a transaction.
+//!
+//! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` dies without the question whether the base is held.
 
 use super::bases::BaseDoubt;
-use super::checkpoint::Checkpoint;
 use super::node::Node;
 use crate::append::Seek;
 use crate::base::Retention;
@@ -126,22 +127,13 @@ impl Node {
         let trimmed = self.storage.trimmed().map_or(0, |id| id.index + 1);
         let starts = self.storage.starts().into_iter().rev();
         for start in starts.filter(|start| *start <= first_kept && *start > trimmed) {
-            let state = self
-                .pages
-                .state_at(&self.machine, start)
-                .await
-                .map_err(|e| unread(&e))?;
-            // Inside a group: its fragments would be cut off from it (H3).
-            let (Some(applied), Some(standing)) = (state.applied, state.admission.standing()) else {
+            let boundary = self.pages.first_boundary(&self.machine, start, first_kept).await;
+            // The file begins inside a transaction that is not finished yet.
+            let Some(checkpoint) = boundary.map_err(|e| unread(&e))? else {
                 continue;
             };
-            let at = standing.tail;
-            self.machine.prepare(Checkpoint {
-                applied,
-                membership: state.membership,
-                standing,
-                catalog: state.catalog,
-            });
+            let at = checkpoint.standing.tail;
+            self.machine.prepare(checkpoint);
             let raft = self.raft().map_err(|e| e.to_string())?;
             raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
             tracing::info!(

@@ -8,7 +8,7 @@ pub(crate) use observer::Observer;
 
 use crate::record::{JournalEnd, Record};
 use redoubt_workload::{Container, Deployed, Status};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -54,6 +54,8 @@ pub(crate) enum Journal {
         /// The cell that serves with a valid lease.
         writer: Option<String>,
         end: JournalEnd,
+        /// The cells whose proxy has just reported to this journal.
+        reporting: BTreeSet<String>,
     },
 }
 

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - A copy is given up only while the master serves and all containers that stay are well, or once all data is kept elsewhere.
 //! - An instance that may hold data never gets a new journal, which would empty its servers.
+//! - After a recovery of the journal, no server is stopped until every cell has joined the recovered journal.
 //! - A journal is deleted only when a last base covers its tail.
 //! - A plain server that has lost its data is never promoted while another may have it.
 
@@ -74,6 +75,12 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         master: observed.master(record),
     };
     let mut plan = Plan::default();
+    if record.has_former_cells(observed) {
+        plan.wait(JOURNAL_REPLACED);
+        failover::plan(&situation, &mut plan);
+        repair::plan(&situation, &mut plan);
+        return plan;
+    }
     if record.is_deleting() {
         deletion::plan(&situation, &mut plan);
         return plan;
@@ -113,6 +120,8 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
 }
 
 const JOURNAL_GONE: &str = "its journal is gone, and a new one would empty its servers: save their data, then run `redoubt journal create`";
+const JOURNAL_REPLACED: &str = "its journal has a new cluster id, and its servers may hold writes that the journal lacks: save their data, then end \
+                                the processes of each cell that has not joined";
 
 impl Situation<'_> {
     /// Whether the site is in the cluster where the master belongs.

@@ -1,7 +1,7 @@
 //! What the operator must remember of an instance, because it can't observe it after a failure. This module is pure.
 
 use crate::declaration::{Declaration, Instance};
-use crate::observe::{Journal, Observed, Role};
+use crate::observe::{Journal, Observed, Role, Seen};
 use crate::task::{Effect, Target, Task};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,9 @@ pub(crate) struct Record {
     pub(crate) strangers: BTreeSet<String>,
     /// Whether the instance may hold data. It is then never given a new journal, nor removed without a last base.
     pub(crate) holds_data: bool,
+    /// The cluster id of the journal that the cells belong to. After a recovery it stays the old id until every cell has joined the new one.
+    #[serde(default)]
+    pub(crate) cluster: Option<String>,
     /// The master. For cells it trails the journal's writer; for plain servers it is the authority.
     pub(crate) master: Option<Target>,
     /// The plain replicas that were in sync when the master was last well, each with its run ID.
@@ -51,6 +54,7 @@ impl Record {
             condemned: BTreeSet::new(),
             strangers: BTreeSet::new(),
             holds_data: false,
+            cluster: None,
             master: None,
             in_sync: BTreeMap::new(),
             frozen: BTreeSet::new(),
@@ -67,8 +71,16 @@ impl Record {
         self.instance.delete = declared.is_some_and(|declared| declared.delete);
         self.sites.retain(|site| declaration.sites.contains_key(site));
         self.learn_sites(observed);
-        if let Journal::Found { writer, end } = &observed.journal {
+        if let Journal::Found {
+            writer,
+            end,
+            reporting,
+        } = &observed.journal
+        {
             self.holds_data = true;
+            if self.cluster.is_none() || self.have_all_joined(observed, reporting) {
+                self.cluster = Some(end.cluster.clone());
+            }
             self.base
                 .take_if(|base| !self.instance.delete || base.end.as_ref() != Some(end));
             if self.master.is_none() {
@@ -93,6 +105,20 @@ impl Record {
                 }
             }
         }
+    }
+
+    /// Whether every cell that this instance may have follows the observed journal.
+    fn have_all_joined(&self, observed: &Observed, reporting: &BTreeSet<String>) -> bool {
+        let has_joined =
+            |seen: &Seen| reporting.contains(seen.name()) && !matches!(seen.role, Role::Silent(_));
+        let answers = |site: &String| observed.sites.get(site).is_some_and(|site| !site.is_silent());
+        observed.containers.iter().all(has_joined) && self.sites.iter().all(answers)
+    }
+
+    /// Whether the journal was recovered or created again, and a cell may still belong to the former one. That cell's server may hold the
+    /// last copy of acknowledged writes (H26).
+    pub(crate) fn has_former_cells(&self, observed: &Observed) -> bool {
+        matches!(&observed.journal, Journal::Found { end, .. } if self.cluster.as_ref() != Some(&end.cluster))
     }
 
     fn learn_sites(&mut self, observed: &Observed) {

@@ -97,13 +97,18 @@ impl JournalReader {
             .as_ref()
             .and_then(|newer| serving(&newer.writer));
         let mut roles = roles(&status);
+        let reporting = roles.keys().cloned().collect();
         roles.extend(
             writer
                 .iter()
                 .map(|name| (name.clone(), role_of_writer(&status, name))),
         );
         Ok(JournalView {
-            journal: Journal::Found { writer, end },
+            journal: Journal::Found {
+                writer,
+                end,
+                reporting,
+            },
             roles,
         })
     }

@@ -130,9 +130,10 @@ fn restart(now: &Situation<'_>, seen: &Seen, plan: &mut Plan) {
         .sites
         .get(&seen.site)
         .map_or(Duration::ZERO, |site| site.lasted.min(seen.lasted));
+    let may_stop_servers = !now.record.has_former_cells(now.observed);
     match (&seen.container.status, &seen.role) {
         (Status::Running, Role::Master | Role::Replica { .. }) => {}
-        _ if may_mend_by_settings(now, seen, lasted) => plan.add(
+        _ if may_stop_servers && may_mend_by_settings(now, seen, lasted) => plan.add(
             restart_task(seen, Cause::Outdated),
             "it does not work, and has earlier settings",
         ),
@@ -143,7 +144,7 @@ fn restart(now: &Situation<'_>, seen: &Seen, plan: &mut Plan) {
             why,
         ),
         (Status::Running, Role::Silent(why))
-            if lasted >= now.patience.hung && is_silence_proof(now, seen) =>
+            if may_stop_servers && lasted >= now.patience.hung && is_silence_proof(now, seen) =>
         {
             plan.add(restart_task(seen, Cause::Hung), format!("it hangs: {why}"));
         }

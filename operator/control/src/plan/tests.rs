@@ -86,6 +86,36 @@ fn design_1_rows_for_cells() {
 }
 
 #[test]
+fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
+    let mut world = World::new(true);
+    world.run(100);
+    world.cluster += 1;
+    assert_eq!(world.run(999), "");
+    assert!(world.step().waits[0].contains("save their data"));
+    // The journal's members have changed, and the cells' settings with them.
+    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    assert_eq!(
+        world.run(999),
+        "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west"
+    );
+    // The standbys serve the new cluster. The former master still has the last copy.
+    world.unit("a2").life = Life::Ended;
+    world.unit("west-0").life = Life::Ended;
+    assert_eq!(
+        world.run(999),
+        "start the ended processes on a2; start the ended processes on west; demote a1, promote a2"
+    );
+    world.declare("", DELETE);
+    assert!(!world.run(999).contains("remove"));
+    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    world.run(99);
+    world.unit("a1").life = Life::Ended;
+    assert_eq!(world.run(99), "start the ended processes on a1");
+    world.unit("a1").life = Life::Hung;
+    assert_eq!(world.run(99), "restart a1");
+}
+
+#[test]
 #[rustfmt::skip]
 fn design_1_rows_for_plain_servers() {
     check(false, &[

@@ -26,6 +26,8 @@ pub(super) struct Unit {
     pub(super) offset: u64,
     pub(super) data: BTreeSet<u64>,
     pub(super) frozen: bool,
+    /// The journal's cluster when the cell started. It reports to no other.
+    cluster: u32,
 }
 
 pub(super) struct World {
@@ -46,6 +48,8 @@ pub(super) struct World {
     pub(super) leaves_addresses: bool,
     /// The journal's writes, if it exists.
     pub(super) journal: Option<BTreeSet<u64>>,
+    /// A recovery changes it.
+    pub(super) cluster: u32,
     pub(super) has_quorum: bool,
     pub(super) writer: Option<String>,
     pub(super) base: Option<BTreeSet<u64>>,
@@ -83,6 +87,7 @@ impl World {
             unplugged: BTreeSet::new(),
             leaves_addresses: false,
             journal: None,
+            cluster: 0,
             has_quorum: true,
             writer: None,
             base: None,
@@ -114,14 +119,15 @@ impl World {
             offset: 0,
             data,
             frozen: false,
+            cluster: self.cluster,
         };
         self.units.insert(name.to_owned(), unit);
     }
 
     fn is_connected(&self, name: &str) -> bool {
-        self.units
-            .get(name)
-            .is_some_and(|unit| unit.life == Life::Up && !self.cut.contains(&unit.site))
+        self.units.get(name).is_some_and(|unit| {
+            unit.life == Life::Up && unit.cluster == self.cluster && !self.cut.contains(&unit.site)
+        })
     }
 
     /// The master that a plain server replicates from.
@@ -183,7 +189,7 @@ impl World {
 
     pub(super) fn end(&self) -> Option<JournalEnd> {
         Some(JournalEnd {
-            cluster: "cluster".to_owned(),
+            cluster: self.cluster.to_string(),
             offset: self.journal.as_ref()?.len() as u64,
         })
     }
@@ -235,6 +241,12 @@ impl World {
             Some(end) => Journal::Found {
                 writer: self.writer.clone(),
                 end,
+                reporting: self
+                    .units
+                    .keys()
+                    .filter(|name| self.is_connected(name))
+                    .cloned()
+                    .collect(),
             },
             None => Journal::Missing,
         };

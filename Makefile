@@ -311,7 +311,7 @@ etcd:
 api-server: etcd
 	@operator/tests/fetch-kubernetes $(TOOLS)/kubernetes/bin
 
-# Stock servers of the other versions that are tested, in $(TARGET)/servers: fetched once, from PyPI.
+# Stock servers of the other versions that are tested, in $(TARGET)/servers: fetched once, from conda-forge and PyPI.
 versions:
 	@$(call install,python3-venv)
 	@$(FETCH) pip3

@@ -46,7 +46,7 @@ const CHECKSUM_SINCE: u32 = 5;
 /// The newest version of the format that is read.
 pub fn newest(magic: Magic) -> u32 {
     match magic {
-        Magic::Redis => 13,
+        Magic::Redis => 14,
         Magic::Valkey => VALKEY_SINCE,
     }
 }

@@ -40,6 +40,8 @@ pub enum Kind {
     Stream,
     /// A module's own type.
     Module,
+    /// An array, from Redis 8.8 on.
+    Array,
 }
 
 impl Kind {
@@ -53,6 +55,7 @@ impl Kind {
             Kind::Hash => 5,
             Kind::Stream => 6,
             Kind::Module => 7,
+            Kind::Array => 8,
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - list: its elements in order. Set: its members. Hash: fields, values, and when fields expire.
 //! - sorted set: members and scores. -0 counts as 0, since packed encodings do not keep it.
 //! - stream: see `stream`.
+//! - array: see `array`.
 //! - vector set: see `vectorset`.
 //!
 //! What does not: encodings, the order of what has none, compression, how a list or a stream is cut into nodes.
@@ -12,6 +13,7 @@
 //! What can't be read is there, and that is all that is known of it ([`Found`]): values of other modules, and packed ones that a server
 //! loads without looking into them, and that contradict themselves.
 
+mod array;
 mod fields;
 mod flat;
 mod hll;
@@ -28,6 +30,7 @@ use crate::digest::{Bag, Digest, Sip};
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 use crate::{Kind, Magic};
+use array::Array;
 use flat::{Flat, Shape};
 use hll::Text;
 use nodes::Nodes;
@@ -52,6 +55,8 @@ mod tag {
     pub(super) const VECTORS: u8 = b'V';
     pub(super) const VECTOR: u8 = b'v';
     pub(super) const UNREAD: u8 = b'u';
+    pub(super) const ARRAY: u8 = b'A';
+    pub(super) const INDEXED: u8 = b'i';
 }
 
 /// What is known of a value that has gone by.
@@ -99,6 +104,7 @@ pub(crate) enum Value {
     Packed(Packed),
     Nodes(Nodes),
     Stream(Box<Stream>),
+    Array(Box<Array>),
     Module(ModuleData),
 }
 
@@ -133,6 +139,12 @@ impl Value {
             26 if magic == Magic::Redis && version >= 13 => {
                 (Kind::Stream, Value::Stream(Box::new(Stream::new(4))))
             }
+            27 if magic == Magic::Redis && version >= 14 => {
+                (Kind::Stream, Value::Stream(Box::new(Stream::new(5))))
+            }
+            28 if magic == Magic::Redis && version >= 14 => {
+                (Kind::Array, Value::Array(Box::new(Array::new())))
+            }
             22 if magic == Magic::Valkey => (Kind::Hash, flat(Shape::HashTimesBehind)),
             // As release candidates of Redis 7.4 wrote them.
             22 if fields_expire => (Kind::Hash, flat(Shape::HashTimes { relative: false })),
@@ -155,6 +167,7 @@ impl Value {
             Value::Packed(value) => value.advance(lexer, input),
             Value::Nodes(value) => value.advance(lexer, input),
             Value::Stream(value) => value.advance(lexer, input),
+            Value::Array(value) => Ok(value.advance(lexer, input)?.map(Found::from)),
             Value::Module(value) => value.advance(lexer, input),
         }
     }

@@ -113,6 +113,44 @@ fn redis_8_6_is_the_same_in_any_encoding() {
 }
 
 #[test]
+fn redis_8_8_is_the_same_in_any_encoding() {
+    same_in_any_encoding("redis-8.8.0");
+}
+
+#[test]
+fn each_change_of_an_array_or_a_released_entry_gives_another_digest() {
+    let name = "redis-8.8.0";
+    let server = Server::start(name, None, None, &[]);
+    let mut seen = std::collections::BTreeMap::new();
+    for change in [
+        "ARSET a 0 short 1 3.5 a-string-that-is-too-long-to-be-kept-inline",
+        "ARSET a 0 other",
+        "ARSET a 1 2",
+        "ARSET a 2 4.5",
+        "ARSET a 5000000000 far",
+        "ARDEL a 3",
+        "ARSEEK a 7",
+        "ARINSERT a next",
+        "XADD s 1-1 f v",
+        "XADD s 2-1 f v",
+        "XGROUP CREATE s g 0",
+        "XGROUP CREATE s h 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+        "XNACK s g FAIL IDS 1 2-1",
+        "XNACK s g FAIL IDS 1 1-1",
+    ] {
+        server.client().run(change);
+        let rdb = server.save();
+        let summary = read(&rdb, 1 << 20);
+        assert_eq!(read(&rdb, 1), summary, "{change}");
+        assert_eq!(seen.insert(summary.meaning.to_bytes(), change), None, "{change}");
+    }
+    let rdb = server.save();
+    let loaded = Server::start(name, Some(&rdb), None, &["--array-slice-size", "256"]);
+    assert_same(name, &rdb, &loaded.save());
+}
+
+#[test]
 fn valkey_8_1_is_the_same_in_any_encoding() {
     same_in_any_encoding("valkey-8.1.8");
 }

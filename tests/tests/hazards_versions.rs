@@ -213,6 +213,7 @@ async fn h24_every_server_reads_the_base_that_a_full_sync_begins_with() {
         "redis-7.4.1",
         "redis-8.2.3",
         "redis-8.6.2",
+        "redis-8.8.0",
         "valkey-8.1.8",
         "valkey-9.1.2",
     ];

@@ -66,6 +66,12 @@ server!(
     LosesTheField
 );
 server!(
+    redis_8_8,
+    super::stock("redis-8.8.0"),
+    "redis 8.8.0, 16 databases, module vectorset 1",
+    LosesTheField
+);
+server!(
     valkey_8_1,
     super::stock("valkey-8.1.8"),
     "valkey 8.1.8, 16 databases",
@@ -152,6 +158,20 @@ async fn folds_though_no_two_servers_write_the_same(
             let x = (n % 17).to_string();
             let add = ["VADD", "vectors", "VALUES", "3", &x, "1", "2", &element];
             command(&mut proxy, &add).await.unwrap();
+        }
+    }
+    if version.starts_with("redis 8.8") {
+        for line in [
+            "ARSET array 0 text 1 3.5",
+            "ARRING ring 2 a b c",
+            "XADD released 1-1 f v",
+            "XGROUP CREATE released g 0",
+            "XREADGROUP GROUP g c STREAMS released >",
+            "XNACK released g FAIL IDS 1 1-1",
+        ] {
+            command(&mut proxy, &line.split(' ').collect::<Vec<_>>())
+                .await
+                .unwrap();
         }
     }
     command(&mut proxy, &["SET", "last", "1"]).await.unwrap();

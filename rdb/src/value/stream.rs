@@ -8,6 +8,8 @@
 //! keeps in order to recognise a message that comes twice: for how long and how many it does is a server's own setting where nobody said
 //! so, and the ids are forgotten by its own clock.
 //!
+//! Redis 8.8 also lists the entries that `XNACK` has released. They count as pending entries without a consumer, and their order does not.
+//!
 //! What is said twice need not agree: streams that a release candidate of old wrote have another length than entries, and every server
 //! loads them. The length counts as it is said, since XLEN answers with it.
 //!
@@ -42,6 +44,8 @@ enum Stage {
     ConsumerActive,
     Owned,
     OwnedId,
+    Released,
+    ReleasedId,
     Settings(u8),
     Producers,
     ProducerName,
@@ -53,7 +57,7 @@ enum Stage {
 
 /// A stream that is being read.
 pub(crate) struct Stream {
-    /// 1: before Redis 7.0; 2: before 7.2; 3: before 8.6.
+    /// 1: before Redis 7.0; 2: before 7.2; 3: before 8.6; 4: before 8.8.
     version: u8,
     stage: Stage,
     sip: Sip,
@@ -65,6 +69,7 @@ pub(crate) struct Stream {
     pending_left: u64,
     consumers_left: u64,
     owned_left: u64,
+    released_left: u64,
     producers_left: u64,
     messages_left: u64,
     groups: Bag,
@@ -109,6 +114,7 @@ impl Stream {
             pending_left: 0,
             consumers_left: 0,
             owned_left: 0,
+            released_left: 0,
             producers_left: 0,
             messages_left: 0,
             groups: Bag::default(),
@@ -154,7 +160,10 @@ impl Stream {
                 }
                 Stage::Totals(2) => return Ok(Some(self.found())),
                 Stage::PendingId if self.pending_left == 0 => Stage::Consumers,
-                Stage::ConsumerName if self.consumers_left == 0 => {
+                Stage::ConsumerName if self.consumers_left == 0 && self.version >= 5 => Stage::Released,
+                Stage::ConsumerName | Stage::ReleasedId
+                    if self.consumers_left == 0 && self.released_left == 0 =>
+                {
                     self.end_group();
                     Stage::GroupName
                 }
@@ -223,6 +232,10 @@ impl Stream {
                 self.owned_left -= 1;
                 Ok(Stage::OwnedId)
             }),
+            Stage::ReleasedId => lexer.fixed::<16>(input).map(|_| {
+                self.released_left -= 1;
+                Ok(Stage::ReleasedId)
+            }),
             Stage::ProducerName => lexer.string(input, &mut Nowhere)?.then_some(Ok(Stage::Messages)),
             Stage::MessageName => lexer
                 .string(input, &mut Nowhere)?
@@ -280,6 +293,10 @@ impl Stream {
                 self.consumers_left = n;
                 self.consumer = Sip::new(tag::CONSUMER);
                 Stage::ConsumerName
+            }
+            Stage::Released => {
+                self.released_left = n;
+                Stage::ReleasedId
             }
             Stage::Settings(0) => Stage::Settings(1),
             Stage::Settings(_) => Stage::Producers,

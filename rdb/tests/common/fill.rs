@@ -9,7 +9,14 @@ pub fn has_functions(name: &str) -> bool {
 
 /// Whether fields of the server `name`'s hashes may expire.
 pub fn has_field_expiry(name: &str) -> bool {
-    ["redis-7.4.1", "redis-8.2.3", "redis-8.6.2", "valkey-9.1.2"].contains(&name)
+    [
+        "redis-7.4.1",
+        "redis-8.2.3",
+        "redis-8.6.2",
+        "redis-8.8.0",
+        "valkey-9.1.2",
+    ]
+    .contains(&name)
 }
 
 /// Bytes that no compression makes shorter.

@@ -18,13 +18,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const NAP: Duration = Duration::from_millis(20);
 
 /// All servers that are tested: the one of the system, and those that `make versions` fetched.
-pub const VERSIONS: [&str; 8] = [
+pub const VERSIONS: [&str; 9] = [
     "redis-6.2.5",
     "redis-7.0",
     "redis-7.2.4",
     "redis-7.4.1",
     "redis-8.2.3",
     "redis-8.6.2",
+    "redis-8.8.0",
     "valkey-8.1.8",
     "valkey-9.1.2",
 ];

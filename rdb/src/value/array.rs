@@ -1,0 +1,110 @@
+//! Arrays of Redis 8.8: values at sparse indexes.
+//!
+//! The digest covers each index with its value, and the cursor at which `ARINSERT` continues.
+//!
+//! | field | form |
+//! |---|---|
+//! | number of elements | length |
+//! | has a cursor; the cursor, if so | length, 0 or 1; length |
+//! | each element: index, tag, value | length; length; a string for tags 0 and 3, eight bytes for 1 (integer) and 2 (double) |
+
+use super::tag;
+use crate::digest::{Bag, Digest, Sip};
+use crate::error::Fault;
+use crate::lexer::{Input, Lexer};
+
+#[derive(Clone, Copy)]
+enum Stage {
+    Count,
+    HasCursor,
+    Cursor,
+    Index,
+    Tag,
+    Text,
+    Number,
+    ElementEnd,
+}
+
+/// An array that is being read.
+pub(crate) struct Array {
+    stage: Stage,
+    left: u64,
+    whole: Sip,
+    element: Sip,
+    elements: Bag,
+}
+
+impl Array {
+    pub(super) fn new() -> Array {
+        Array {
+            stage: Stage::Count,
+            left: 0,
+            whole: Sip::new(tag::ARRAY),
+            element: Sip::new(tag::INDEXED),
+            elements: Bag::default(),
+        }
+    }
+
+    /// Reads on. Returns the digest once the value has ended.
+    pub(super) fn advance(
+        &mut self,
+        lexer: &mut Lexer,
+        input: &mut Input<'_>,
+    ) -> Result<Option<Digest>, Fault> {
+        loop {
+            let next = match self.stage {
+                Stage::Index if self.left == 0 => {
+                    self.elements.write_to(&mut self.whole);
+                    return Ok(Some(self.whole.finish()));
+                }
+                Stage::Text => lexer
+                    .string(input, &mut self.element)?
+                    .then_some(Stage::ElementEnd),
+                Stage::Number => lexer.fixed::<8>(input).map(|bytes| {
+                    self.element.raw(&bytes);
+                    Stage::ElementEnd
+                }),
+                Stage::ElementEnd => {
+                    self.elements.add(self.element.finish());
+                    self.element = Sip::new(tag::INDEXED);
+                    self.left -= 1;
+                    Some(Stage::Index)
+                }
+                _ => lexer.length(input)?.map(|n| self.take_length(n)).transpose()?,
+            };
+            match next {
+                Some(stage) => self.stage = stage,
+                None => return Ok(None),
+            }
+        }
+    }
+
+    fn take_length(&mut self, n: u64) -> Result<Stage, Fault> {
+        Ok(match (self.stage, n) {
+            (Stage::Count, _) => {
+                self.left = n;
+                Stage::HasCursor
+            }
+            (Stage::HasCursor, 0) => Stage::Index,
+            (Stage::HasCursor, 1) => Stage::Cursor,
+            (Stage::Cursor, _) => {
+                self.whole.number(n);
+                Stage::Index
+            }
+            (Stage::Index, _) => {
+                self.element.number(n);
+                Stage::Tag
+            }
+            // A long string and a short one differ only in how the server keeps them.
+            (Stage::Tag, 0 | 3) => {
+                self.element.byte(0);
+                Stage::Text
+            }
+            (Stage::Tag, 1 | 2) => {
+                self.element.byte(n as u8);
+                Stage::Number
+            }
+            _ => return Err(Fault::Broken("an array has an unknown tag")),
+        })
+    }
+}

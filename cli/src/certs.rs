@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::{output, plain_files};
 use redoubt_env::Env;
 use redoubt_env::files::write_private;
-use redoubt_security::{Authority, AuthorityError, ClusterTls, Pem, Role, Subject};
+use redoubt_security::{Authority, AuthorityError, Caller, ClusterTls, Pem, Role, Subject};
 use redoubt_types::JournalName;
 use std::io;
 use std::path::Path;
@@ -124,6 +124,7 @@ fn sign(
     subject: &Subject,
     journals: &[&str],
 ) -> Result<(), Failure> {
+    check_directory(env, dir, subject)?;
     let signed = authority.sign_limited(subject, journals, now(env));
     let signed = signed.map_err(|e| Failure::failed(format!("no certificate for {}: {e}", subject.name)))?;
     let own = dir.join(&subject.name);
@@ -135,6 +136,26 @@ fn sign(
     write(&own.join(CA), &String::from_utf8_lossy(&ca))?;
     write(&own.join(KEY), &signed.key)?;
     write(&own.join(CERT), &signed.cert)
+}
+
+/// A certificate goes into the directory of its name. It may replace only a certificate of the same role, as a renewal does.
+fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failure> {
+    let Subject { name, role, .. } = subject;
+    if Path::new(name).file_name() != Some(name.as_ref()) {
+        return Err(Failure::failed(format!(
+            "{name:?} can't be the name of a directory in {}",
+            dir.display()
+        )));
+    }
+    let path = dir.join(name).join(CERT);
+    let present = plain_files::read(env.files().as_ref(), &path).and_then(|pem| Caller::of_pem(&pem));
+    match present {
+        Ok(present) if present.all_roles().any(|other| other != *role) => Err(Failure::failed(format!(
+            "{} is kept, since {present}: choose another name for the {role}",
+            path.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {

@@ -71,6 +71,20 @@ impl Caller {
     /// # Errors
     /// When it is none.
     pub fn of(der: &[u8]) -> io::Result<Caller> {
+        Caller::with_grants(der).map(|(caller, _)| caller)
+    }
+
+    /// As [`Caller::of`], from the first certificate of a PEM file.
+    ///
+    /// # Errors
+    /// When the file holds no certificate.
+    pub fn of_pem(pem: &[u8]) -> io::Result<Caller> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(pem).map_err(io::Error::other)?;
+        Caller::of(&pem.contents)
+    }
+
+    /// Also returns whether any grant names journals, including a grant whose role is unknown.
+    fn with_grants(der: &[u8]) -> io::Result<(Caller, bool)> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let subject = certificate.subject();
         let name = subject.iter_common_name().find_map(|name| name.as_str().ok());
@@ -79,24 +93,24 @@ impl Caller {
             name: name.unwrap_or_default().to_owned(),
             ..Caller::default()
         };
+        let mut is_limited = false;
         for grant in organizations.filter_map(|name| name.strip_prefix(PREFIX)) {
             caller.grant(grant);
+            is_limited |= grant.contains('@');
         }
-        Ok(caller)
+        Ok((caller, is_limited))
     }
 
     /// Guards a port that takes every certificate of its CA, with or without a role, and that opens the data of `journal`.
     ///
     /// # Errors
-    /// When the certificate is limited to other journals, or can't be read.
+    /// When the certificate is limited to other journals, or can't be read. A limit with a mistyped role opens no journal.
     pub fn check_limit(certificate: Option<&[u8]>, journal: &str) -> io::Result<()> {
-        match certificate.map(Caller::of).transpose()? {
-            Some(caller) if !caller.limited.is_empty() && !caller.may_in(Role::Reader, journal) => {
-                Err(io::Error::new(
-                    io::ErrorKind::PermissionDenied,
-                    format!("{caller}; this port serves journal {journal}"),
-                ))
-            }
+        match certificate.map(Caller::with_grants).transpose()? {
+            Some((caller, true)) if !caller.may_in(Role::Reader, journal) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                format!("{caller}; this port serves journal {journal}"),
+            )),
             _ => Ok(()),
         }
     }
@@ -178,6 +192,26 @@ mod tests {
         assert!(!caller.may_in(Role::Reader, "order") && !caller.may(Role::Reader));
         assert!(caller.may_in_some(Role::Writer));
         assert!(!caller.may_in_some(Role::Node) && !caller.may_in_some(Role::Admin));
+    }
+
+    #[test]
+    fn a_mistyped_limit_opens_no_port() {
+        let opens = |organization: &str, journal| {
+            let mut subject = rcgen::CertificateParams::default();
+            subject
+                .distinguished_name
+                .push(rcgen::DnType::OrganizationName, organization);
+            let certificate = subject.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            Caller::check_limit(Some(certificate.der()), journal).is_ok()
+        };
+        assert!(opens("redoubt:reader@carts", "carts") && opens("an application", "carts"));
+        for organization in [
+            "redoubt:reader@carts",
+            "redoubt:Reader@carts",
+            "redoubt:node@carts",
+        ] {
+            assert!(!opens(organization, "orders"), "{organization}");
+        }
     }
 
     #[test]

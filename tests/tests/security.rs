@@ -62,6 +62,32 @@ async fn certs(dir: &Path, args: &[&str]) {
     assert_eq!(code, 0, "{said}");
 }
 
+#[tokio::test]
+async fn a_certificate_stays_in_its_directory_and_replaces_none_of_another_role() {
+    let outer = tempfile::tempdir().unwrap();
+    let dir = outer.path().join("certs");
+    certs(&dir, &["--reader", "reports"]).await;
+    let admins_key = || std::fs::read(dir.join("admin/key.pem")).unwrap();
+    let before = admins_key();
+    for (flag, name) in [
+        ("--reader", "admin"),
+        ("--reader", "../x"),
+        ("--admin", ".."),
+        ("--admin", "reports"),
+    ] {
+        let (code, said) = redoubt(
+            &ClusterTls::default(),
+            &["certs", dir.to_str().unwrap(), flag, name],
+        )
+        .await;
+        assert!(code == 1 && said.contains(name), "{flag} {name}: {said}");
+    }
+    assert_eq!(admins_key(), before);
+    assert_eq!(std::fs::read_dir(outer.path()).unwrap().count(), 1);
+    certs(&dir, &["--admin", "admin"]).await;
+    assert_ne!(admins_key(), before, "a renewal replaces the key");
+}
+
 /// A certificate for loopback that the authority in `dir` signed `days_ago`, valid for a day from then on.
 fn signed(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();

@@ -290,11 +290,10 @@ async fn h11_whoever_comes_can_end_a_script_that_does_not_end() {
 async fn a_cluster_whose_server_is_busy_ends_soon() {
     let mut cluster = quickly_busy().await;
     let _script = run_away(&cluster).await;
-    let began = Instant::now();
-    cluster.down().await;
-    let took = began.elapsed();
     // A server that does not end by itself is killed after 30 s.
-    assert!(took < Duration::from_secs(25), "{took:?}");
+    let limit = redoubt_env::planted::patience(Duration::from_secs(4));
+    let ended = tokio::time::timeout(limit, cluster.down()).await;
+    ended.expect("the supervisor waits for the busy server");
 }
 
 #[test]

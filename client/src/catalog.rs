@@ -29,7 +29,7 @@ impl Client {
         &self.inner.name
     }
 
-    /// A new client of `journal` on the same nodes, with its own connections. It accepts the first cluster id that it sees.
+    /// A new client of `journal` on the same nodes, with its own connections. It accepts the first cluster id that a quorum confirms.
     #[must_use]
     pub fn of_journal(&self, journal: &JournalName) -> Client {
         let nodes = &self.inner.nodes;
@@ -212,9 +212,13 @@ impl Client {
             }
         };
         // A later deletion must go to the cluster that was listed.
-        Ok(match list.cluster().map(|cluster| self.inner.pin(cluster)) {
+        let learned = list
+            .cluster()
+            .map(|cluster| self.inner.learn_cluster(node, cluster, list.confirmed));
+        Ok(match learned {
+            Some(Ok(confirmed)) => Answered::Done(list.confirmed_if(confirmed)),
             Some(Err(refused)) => Answered::Refused(refused),
-            _ => Answered::Done(list),
+            None => Answered::Done(list),
         })
     }
 

@@ -17,7 +17,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Chain, ClusterId, JournalName, Offset};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// Where the journal is.
@@ -27,7 +27,7 @@ pub struct ClientConfig {
     pub endpoints: Vec<String>,
     /// The journal's name.
     pub journal: JournalName,
-    /// The cluster that must answer. `None`: the first one that does, for the client's whole life.
+    /// The cluster that must answer. `None`: the first one whose answer a quorum confirms, for the client's whole life.
     pub cluster: Option<ClusterId>,
 }
 
@@ -45,6 +45,8 @@ pub(crate) struct Inner {
     pub(crate) journal: String,
     /// As configured or as first learned: a client never talks to two clusters.
     pub(crate) cluster: OnceLock<ClusterId>,
+    /// The ids that configured nodes have named while no cluster was pinned.
+    candidates: Mutex<Vec<ClusterId>>,
     /// Which node the next tail begins with.
     tails: AtomicUsize,
 }
@@ -60,15 +62,49 @@ impl Inner {
         self.cluster.get().map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Remembers the cluster that answered.
+    /// Takes the id in an answer of `node`, and returns whether the answer counts as confirmed (H26).
+    ///
+    /// Only a confirmed answer binds the client: a single node may be left over from a cluster that was recovered, or may still hold a
+    /// deleted journal. A node that is not configured binds it only to the id of a configured node. The client has that address from a
+    /// hint, and another cluster may listen there by now.
     ///
     /// # Errors
-    /// When another one is expected.
-    pub(crate) fn pin(&self, cluster: ClusterId) -> Result<(), Refused> {
-        let expected = *self.cluster.get_or_init(|| cluster);
-        if expected == cluster {
-            return Ok(());
+    /// When another cluster is expected.
+    pub(crate) fn learn_cluster(
+        &self,
+        node: usize,
+        cluster: ClusterId,
+        confirmed: bool,
+    ) -> Result<bool, Refused> {
+        if self.cluster.get().is_none() {
+            let mut candidates = self.candidates.lock().unwrap_or_else(PoisonError::into_inner);
+            if node < self.nodes.len() && !candidates.contains(&cluster) {
+                candidates.push(cluster);
+            }
+            if !confirmed || !candidates.contains(&cluster) {
+                return Ok(false);
+            }
         }
+        self.pin(cluster).map(|()| confirmed)
+    }
+
+    /// Binds the client to a cluster.
+    ///
+    /// # Errors
+    /// When another cluster is expected.
+    pub(crate) fn pin(&self, cluster: ClusterId) -> Result<(), Refused> {
+        self.cluster.get_or_init(|| cluster);
+        self.check_cluster(cluster)
+    }
+
+    /// Compares an id with the pinned one, if there is any.
+    ///
+    /// # Errors
+    /// When another cluster is expected.
+    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), Refused> {
+        let Some(expected) = self.cluster.get().filter(|expected| **expected != cluster) else {
+            return Ok(());
+        };
         let message = format!("the node belongs to cluster {cluster}, not to {expected}");
         Err(Refused {
             reason: Reason::WrongCluster,
@@ -110,6 +146,7 @@ impl Client {
                 name: config.journal,
                 journal,
                 cluster,
+                candidates: Mutex::default(),
             }),
         }
     }
@@ -366,21 +403,19 @@ impl Client {
         match nodes.within(within, journal.describe(request)).await?.outcome {
             Some(describe_response::Outcome::Description(d)) => {
                 let found = convert::description(&d)?;
-                // A node that was down may still hold a deleted journal of this name. No quorum confirms that one.
-                if !found.confirmed && !self.journal().is_default() && self.inner.cluster.get().is_none() {
-                    return Ok(Answered::Done(found));
-                }
-                Ok(match self.inner.pin(found.cluster) {
-                    Ok(()) => Answered::Done(found),
-                    Err(refused) => Answered::Refused(refused),
-                })
+                Ok(
+                    match self.inner.learn_cluster(node, found.cluster, found.confirmed) {
+                        Ok(confirmed) => Answered::Done(Description { confirmed, ..found }),
+                        Err(refused) => Answered::Refused(refused),
+                    },
+                )
             }
             Some(describe_response::Outcome::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
             None => Err(Fault("its answer to Describe is empty".to_owned())),
         }
     }
 
-    fn note_leader(&self, node: usize, found: &Description) {
+    pub(crate) fn note_leader(&self, node: usize, found: &Description) {
         let nodes = &self.inner.nodes;
         match found.leader.as_deref().and_then(|l| nodes.named(l)) {
             Some(leader) if leader == node => nodes.led(node),

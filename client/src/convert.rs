@@ -74,6 +74,7 @@ pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
         server: c.server.clone(),
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
+        stale_reads: c.stale_reads.clone(),
     })
 }
 
@@ -88,6 +89,7 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
         server: c.server.clone(),
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
+        stale_reads: c.stale_reads.clone(),
     }
 }
 

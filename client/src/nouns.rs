@@ -87,6 +87,8 @@ pub struct Cell {
     pub settings: Vec<String>,
     /// Where it speaks Sentinel's protocol, `host:port`; empty if it does not.
     pub sentinel: String,
+    /// Its stale-reads port, `host:port`; empty if it has none that other hosts can reach.
+    pub stale_reads: String,
 }
 
 impl Cell {

@@ -175,8 +175,8 @@ impl Verdicts {
         self.say(node, verdict);
     }
 
-    /// The refusal, when none of the nodes will ever answer otherwise. A journal also counts as unknown when a majority
-    /// says so and the other nodes are silent.
+    /// The refusal, when none of the nodes will ever answer otherwise. A journal also counts as gone when a majority
+    /// lacks it or has another one of its name, and the other nodes are silent.
     pub(crate) fn final_for_all(&self) -> Option<Refused> {
         let (mut last, mut silent) = (None::<Refused>, 0);
         for (node, verdict) in self.nodes.iter().enumerate() {
@@ -187,9 +187,7 @@ impl Verdicts {
                 _ => return None,
             }
         }
-        last.filter(|last| {
-            silent == 0 || (last.reason == Reason::UnknownJournal && silent * 2 < self.configured)
-        })
+        last.filter(|last| silent == 0 || (last.scope() == Scope::ThisNode && silent * 2 < self.configured))
     }
 
     /// What each node said, for people.

@@ -292,30 +292,22 @@ impl Client {
         Err(WriterError::Unavailable(verdicts.text(nodes)))
     }
 
-    /// A writer names its cluster in every request: learns it from `node`, if it is not known yet.
+    /// Learns the cluster's id through `node`, unless it is known. Writers and tails name their cluster in every request.
     pub(crate) async fn know_cluster(&self, node: usize, within: Duration) -> Result<Answered<()>, Fault> {
         if self.inner.cluster.get().is_some() {
             return Ok(Answered::Done(()));
         }
-        // Identify answers for `default`, and a named journal has its own cluster id.
-        if !self.journal().is_default() {
-            return Ok(match self.describe_at(node, true, within).await? {
-                Answered::Done(found) if found.confirmed => Answered::Done(()),
-                Answered::Done(_) => Answered::Refused(Refused {
+        Ok(match self.describe_at(node, true, within).await? {
+            Answered::Done(found) if found.confirmed => Answered::Done(()),
+            Answered::Done(found) => {
+                self.note_leader(node, &found);
+                Answered::Refused(Refused {
                     reason: Reason::NotReady,
                     message: "its answer is not confirmed by a quorum".to_owned(),
                     ..Refused::default()
-                }),
-                Answered::Refused(refused) => Answered::Refused(refused),
-            });
-        }
-        let found = convert::identity(&self.identify_at(node, within).await?)?;
-        let cluster = found
-            .cluster
-            .ok_or_else(|| Fault("it is not bootstrapped".to_owned()))?;
-        self.inner
-            .pin(cluster)
-            .map(Answered::Done)
-            .map_err(|refused| Fault(refused.message))
+                })
+            }
+            Answered::Refused(refused) => Answered::Refused(refused),
+        })
     }
 }

@@ -296,3 +296,35 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
         "{ended:?}"
     );
 }
+
+#[tokio::test]
+async fn h26_a_journal_that_was_created_again_while_a_node_is_down_ends_the_old_ones_appender_and_tail() {
+    let mut fake = Fake::cluster(3).await;
+    let client = fake.client();
+    let mut appender = client.appender(start());
+    run(&mut appender, 0, 5).await;
+    fake.nodes[0].kill().await;
+    for node in &fake.nodes {
+        node.faults().foreign = Some(redoubt_types::ClusterId::new([0xee; 16]));
+    }
+    push(&mut appender, 5);
+    let mut tail = client.tail(redoubt_types::Offset::ZERO, true);
+    let both = async { (appender.next().await, tail.next().await) };
+    let ended = fake.env.timeout(Duration::from_secs(20), both).await;
+    assert!(
+        matches!(
+            ended,
+            Ok((
+                Err(AppendError::Refused {
+                    reason: Reason::WrongCluster,
+                    ..
+                }),
+                Err(redoubt_client::TailError::Refused {
+                    reason: Reason::WrongCluster,
+                    ..
+                })
+            ))
+        ),
+        "{ended:?}"
+    );
+}

@@ -221,3 +221,51 @@ async fn reports_go_to_every_node_that_is_there_and_to_one_that_is_back() {
     client.report_replicas("replay-1", &[report], &[]).await;
     assert_eq!(fake.shared().reports.len(), 5, "the node is welcomed back");
 }
+
+#[tokio::test]
+async fn h26_a_client_is_bound_only_to_a_cluster_that_a_quorum_confirms() {
+    let fake = Fake::cluster(3).await;
+    fake.change(|s| s.write(b"abc"));
+    fake.change(|s| s.leader = Some(1));
+    // This node was lost, and has returned after a recovery.
+    fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
+    fake.nodes[0].faults().unconfirmed = true;
+    fake.nodes[0].faults().fork = true;
+    // A client picks its first node at random.
+    for _ in 0..20 {
+        let (asking, writing, reading) = (fake.client(), fake.client(), fake.client());
+        asking.describe_node(&fake.nodes[0].address, true).await.unwrap();
+        writing.acquire(holder(1), "", SOON, SOON).await.unwrap();
+        reading.tail(Offset::ZERO, false).next().await.unwrap();
+        for client in [asking, writing, reading] {
+            assert_eq!(client.describe(SOON).await.unwrap().cluster, CLUSTER);
+        }
+    }
+}
+
+#[tokio::test]
+async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_node() {
+    let fake = Fake::cluster(3).await;
+    fake.change(|s| s.leader = Some(1));
+    fake.nodes[0].faults().unconfirmed = true;
+    let of_first_node = || {
+        let config = ClientConfig {
+            endpoints: vec![fake.nodes[0].address.clone()],
+            ..fake.config()
+        };
+        Client::new(fake.env.clone(), config)
+    };
+    assert_eq!(of_first_node().describe(SOON).await.unwrap().node_name, "n1");
+    // The address of this node's former leader belongs to another cluster by now.
+    fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
+    let acquired = of_first_node().acquire(holder(1), "", SOON, SHORT).await;
+    assert!(
+        matches!(acquired, Err(WriterError::Unavailable(_))),
+        "{acquired:?}"
+    );
+    let described = of_first_node().describe(SHORT).await;
+    assert!(
+        matches!(described, Err(ClientError::Unavailable(_))),
+        "{described:?}"
+    );
+}

@@ -14,7 +14,7 @@ use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
 use redoubt_types::limits::{
     LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, RELEASE_DEADLINE, UNCOMMITTED_BYTES_MAX,
 };
-use redoubt_types::{JournalName, ParseIdError};
+use redoubt_types::{ClusterId, JournalName, ParseIdError};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -160,6 +160,10 @@ pub struct Config {
     #[arg(long, default_value_t = JournalName::default(), value_parser = parse_journal)]
     pub journal: JournalName,
 
+    /// The ID of the cluster that the nodes must belong to, 32 hexadecimal digits. Any cluster is accepted by default.
+    #[arg(long)]
+    pub cluster: Option<ClusterId>,
+
     /// How long the lease lasts after a renewal. A shorter lease makes failover faster. If the proxy or a node pauses for longer
     /// than the lease, replies wait for the next renewal.
     #[arg(long, default_value_t = LEASE.as_millis() as u64, value_parser = milliseconds(clap::value_parser!(u64).range(1000..=60_000)))]
@@ -273,7 +277,23 @@ impl Config {
     /// Where other cells say that this one speaks Sentinel's protocol: the port of --sentinel, on the host that --advertise names if the
     /// former is an address for all interfaces.
     pub fn sentinel_at(&self) -> String {
-        let Some((host, port)) = self.sentinel.as_ref().and_then(|at| at.rsplit_once(':')) else {
+        self.announced(self.sentinel.as_deref())
+    }
+
+    /// The address of the stale-reads port for Sentinel clients. Empty if other hosts can't reach it.
+    pub(crate) fn stale_reads_at(&self) -> String {
+        self.announced(self.stale_reads.as_deref().filter(|at| self.is_reachable(at)))
+    }
+
+    /// A loopback address counts as reachable only if the journal is on this machine too.
+    fn is_reachable(&self, address: &str) -> bool {
+        let is_local = |address: &str| is_loopback(host_of(address));
+        !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
+    }
+
+    /// Replaces a wildcard host by the host of --advertise.
+    fn announced(&self, listen: Option<&str>) -> String {
+        let Some((host, port)) = listen.and_then(|at| at.rsplit_once(':')) else {
             return String::new();
         };
         let advertised = self.advertise.as_ref().and_then(|at| at.rsplit_once(':'));
@@ -295,10 +315,7 @@ impl Config {
             // What was bound, so that port 0 is known; the host as it was said, which may be a name.
             let (host, _) = listen.rsplit_once(':')?;
             let (_, port) = listened.rsplit_once(':')?;
-            // On this machine alone only where the journal is there too.
-            let is_local = |address: &String| is_loopback(host_of(address));
-            let is_reached = !is_local(listen) || self.endpoints.iter().all(is_local);
-            (!is_for_all(host) && is_reached).then(|| format!("{host}:{port}"))
+            (!is_for_all(host) && self.is_reachable(listen)).then(|| format!("{host}:{port}"))
         };
         self.advertise.clone().or_else(own)
     }
@@ -443,5 +460,29 @@ mod tests {
         );
         let bad = ["redoubt-proxy", "--endpoints", "a:1", "--lease-ms", "3"];
         assert!(Config::try_parse_from(bad).is_err());
+    }
+
+    #[test]
+    fn a_stale_reads_port_is_announced_only_at_an_address_that_other_hosts_reach() {
+        for (flags, announced) in [
+            ("--endpoints=a:1", ""),
+            ("--endpoints=a:1 --stale-reads=10.0.0.2:6380", "10.0.0.2:6380"),
+            (
+                "--endpoints=a:1 --stale-reads=0.0.0.0:6380 --advertise=b:6379",
+                "b:6380",
+            ),
+            ("--endpoints=a:1 --stale-reads=0.0.0.0:6380", ""),
+            (
+                "--endpoints=a:1 --stale-reads=127.0.0.1:6380 --advertise=b:6379",
+                "",
+            ),
+            (
+                "--endpoints=127.0.0.1:1 --stale-reads=127.0.0.1:6380",
+                "127.0.0.1:6380",
+            ),
+        ] {
+            let config = Config::parse_from(["redoubt-proxy"].into_iter().chain(flags.split(' ')));
+            assert_eq!(config.stale_reads_at(), announced, "{flags}");
+        }
     }
 }

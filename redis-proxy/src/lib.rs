@@ -153,7 +153,7 @@ async fn run_until(
     let journal = ClientConfig {
         endpoints: config.endpoints.clone(),
         journal: config.journal.clone(),
-        cluster: None,
+        cluster: config.cluster,
     };
     let journal = Client::new(env.clone(), journal);
     let stale_readers = config.stale_reads.is_some().then(|| config.take_stale_readers());

@@ -358,6 +358,43 @@ async fn h11_a_script_can_be_ended_although_the_shared_connection_is_lost_and_no
 }
 
 #[tokio::test]
+async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_ended() {
+    let lab = Lab::new().await;
+    lab.commit_ever();
+    let before = connections(&lab).await;
+    let mut first = lab.client().await;
+    first.send("PING\r\n").await;
+    first.expect("+PONG\r\n").await;
+    let mut control = lab.server.control(&lab.env).await;
+    let mut list = async || {
+        let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
+        list.as_str().unwrap().to_owned()
+    };
+    // The shared connection, the spares, and this test's own.
+    let spares = async {
+        while connections(&lab).await < before + SPARES_MAX + 2 {
+            lab.env.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    lab.env.timeout(SOON, spares).await.unwrap();
+    let list = list().await;
+    let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
+    let id = shared.split(' ').next().unwrap().strip_prefix("id=").unwrap();
+    let mut direct = lab.direct().await;
+    direct
+        .send(format!(
+            "CONFIG SET requirepass secret\r\nCLIENT KILL ID {id}\r\n"
+        ))
+        .await;
+    direct.expect("+OK\r\n:1\r\n").await;
+
+    // WATCH needs a dedicated connection.
+    let mut late = lab.client().await;
+    late.send("WATCH key\r\n").await;
+    late.expect("-NOAUTH").await;
+}
+
+#[tokio::test]
 async fn who_goes_while_nothing_can_be_sent_is_seen_to_go() {
     let lab = Lab::with(Plan {
         clients_max: 3,

@@ -25,6 +25,14 @@ def count():
             time.sleep(0.02)
 
 
+def wait_for_a_replica():
+    """A cell is named as a replica once it has reported that its server is fed."""
+    until = time.monotonic() + 30
+    while not sentinel.discover_slaves("mymaster"):
+        assert time.monotonic() < until, "no replica is named"
+        time.sleep(0.05)
+
+
 last = 0
 for _ in range(2):
     for _ in range(200):
@@ -32,7 +40,7 @@ for _ in range(2):
         assert value > last, f"{value} after {last}"
         last = value
     before = sentinel.discover_master("mymaster")
-    assert sentinel.discover_slaves("mymaster"), "no replica is named"
+    wait_for_a_replica()
     print("counting", flush=True)
     sys.stdin.readline()
     for _ in range(200):

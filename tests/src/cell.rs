@@ -1,6 +1,8 @@
 //! A server with its proxy and replay, on one journal of a [`NodeSet`].
 
+use crate::program::{kill, scratch_servers};
 use crate::{NodeSet, Program, Server, eventually, free_port, try_connect};
+use rustix::process::Signal;
 use std::time::Duration;
 
 /// A running cell. Its processes end with its handle.
@@ -10,18 +12,24 @@ pub struct Cell {
     replay_port: u16,
     /// The proxy.
     pub proxy: Program,
-    _server: Server,
-    _replay: Program,
+    /// The server.
+    pub server: Server,
+    replay: Program,
     // Dropped last: the programs of a failed test print their logs from it.
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Cell {
     /// Starts a cell. It serves a moment later: see [`Cell::serves`].
     pub async fn start(nodes: &NodeSet, journal: &str) -> Cell {
+        Cell::start_with(nodes, journal, journal, &[]).await
+    }
+
+    /// Starts a cell whose replay reads `replays_journal`, and whose proxy gets more flags.
+    pub async fn start_with(nodes: &NodeSet, journal: &str, replays_journal: &str, flags: &[&str]) -> Cell {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (port, replay_port, endpoints) = (free_port(), free_port(), nodes.endpoints());
-        let start = |program: &str, port: u16, more: &[&str]| {
+        let start = |program: &str, journal: &str, port: u16, more: &[&str]| {
             let listen = format!("127.0.0.1:{port}");
             let args = [
                 "--endpoints",
@@ -36,6 +44,7 @@ impl Cell {
         };
         let replay = start(
             "redoubt-replay",
+            replays_journal,
             replay_port,
             &["--compact-dir", &dir.path().to_string_lossy()],
         );
@@ -46,12 +55,13 @@ impl Cell {
             replay_port,
             proxy: start(
                 "redoubt-proxy",
+                journal,
                 port,
-                &["--upstream", &upstream, "--replay", &feed],
+                &[&["--upstream", &upstream, "--replay", &feed], flags].concat(),
             ),
-            _server: server,
-            _replay: replay,
-            _dir: dir,
+            server,
+            replay,
+            dir,
         }
     }
 
@@ -68,6 +78,16 @@ impl Cell {
                 .await
         })
         .await;
+    }
+}
+
+impl Drop for Cell {
+    /// Only the next replay would end the scratch server of a killed replay.
+    fn drop(&mut self) {
+        if !self.replay.has_ended() {
+            self.replay.signal(Signal::KILL);
+        }
+        scratch_servers(self.dir.path()).into_iter().for_each(kill);
     }
 }
 

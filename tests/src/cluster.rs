@@ -1,6 +1,6 @@
 //! A whole cluster under `redoubt dev up`.
 
-use crate::program::binary;
+use crate::program::{binary, kill, scratch_servers};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
@@ -404,16 +404,7 @@ impl DevCluster {
 
     /// The process ids of the scratch servers that its replays have started.
     pub fn scratch_servers(&self) -> Vec<u32> {
-        let Ok(home) = std::fs::canonicalize(&self.dir) else {
-            return Vec::new();
-        };
-        let is_scratch = |pid: &u32| {
-            let cwd = std::fs::read_link(format!("/proc/{pid}/cwd"));
-            cwd.is_ok_and(|cwd| cwd.starts_with(&home) && cwd.to_string_lossy().contains("/redoubt-scratch-"))
-        };
-        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
-        pids.filter(is_scratch).collect()
+        scratch_servers(&self.dir)
     }
 
     /// How many full syncs replay answered so far, from its log.
@@ -438,12 +429,6 @@ impl Drop for DevCluster {
                 );
             }
         }
-        let kill = |pid: u32| {
-            if let Some(pid) = rustix::process::Pid::from_raw(pid as i32) {
-                // What has ended already needs no killing.
-                let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
-            }
-        };
         if let Some(supervisor) = &mut self.supervisor
             && let Some(pid) = supervisor.id()
         {

@@ -52,6 +52,27 @@ pub(crate) fn plant(command: &mut Command, bugs: &str) {
     }
 }
 
+/// The process ids of the scratch servers that work below `dir`.
+pub(crate) fn scratch_servers(dir: &Path) -> Vec<u32> {
+    let Ok(home) = std::fs::canonicalize(dir) else {
+        return Vec::new();
+    };
+    let is_scratch = |pid: &u32| {
+        let cwd = std::fs::read_link(format!("/proc/{pid}/cwd"));
+        cwd.is_ok_and(|cwd| cwd.starts_with(&home) && cwd.to_string_lossy().contains("/redoubt-scratch-"))
+    };
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
+    pids.filter(is_scratch).collect()
+}
+
+/// Sends SIGKILL, unless the process has ended already.
+pub(crate) fn kill(pid: u32) {
+    if let Some(pid) = rustix::process::Pid::from_raw(pid as i32) {
+        let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+    }
+}
+
 /// Runs `redoubt` with these arguments; returns exit code, output and errors.
 pub async fn redoubt(args: &[&str]) -> (i32, String, String) {
     redoubt_in(&[], args).await

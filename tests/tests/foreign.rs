@@ -277,7 +277,11 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
         .unwrap();
     assert!(!own, "a write that is in no journal is shown");
     set(&mut served, "goes", "on").await;
-    wait_equal(&mut conn, &mut connect(cluster.port("replica-1")).await).await;
+    wait_equal(
+        &mut server.connect().await,
+        &mut connect(cluster.port("replica-1")).await,
+    )
+    .await;
     standby.kill().await;
     cluster.down().await;
 }
@@ -296,7 +300,6 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     let replay = Interposed::start(Mode::Through(cluster.port("replay-1")), Vec::new()).await;
     let replay_port = replay.port.to_string();
     let server = Server::start(&["--replicaof", "127.0.0.1", &replay_port]).await;
-    let mut conn = server.connect().await;
     let described = cluster.journal().describe(SOON).await.unwrap();
     let (tail, replid) = (
         described.position.tail.to_string(),
@@ -361,7 +364,11 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     // Fed well, it is served.
     replay.lead_to(Mode::Through(cluster.port("replay-1")));
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
-    wait_equal(&mut conn, &mut connect(cluster.port("replica-1")).await).await;
+    wait_equal(
+        &mut server.connect().await,
+        &mut connect(cluster.port("replica-1")).await,
+    )
+    .await;
     standby.kill().await;
     cluster.down().await;
 }

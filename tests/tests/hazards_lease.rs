@@ -106,8 +106,12 @@ fn catches_a_lease_that_is_believed_after_a_pause() {
 async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let journal = cluster.journal();
-    let writer = journal.describe(DEADLINE).await.expect("a quorum").writer;
-    let (epoch, holder) = writer.epoch.zip(writer.holder).expect("the proxy writes");
+    let described = journal.describe(DEADLINE).await.expect("a quorum");
+    let (epoch, holder) = described
+        .writer
+        .epoch
+        .zip(described.writer.holder)
+        .expect("the proxy writes");
     let confirmed = journal.confirm_writer(epoch, holder, DEADLINE).await;
     confirmed.expect("it is still the writer");
 
@@ -131,7 +135,8 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
     let config = ClientConfig {
         endpoints: vec![cluster.component(&leader).address],
         journal: JournalName::default(),
-        cluster: None,
+        // Without the id, the client would wait for a quorum to confirm one, and never ask.
+        cluster: Some(described.cluster),
     };
     let alone = Client::new(Env::real(), config);
     let vouched = alone.confirm_writer(epoch, holder, Duration::from_secs(4)).await;

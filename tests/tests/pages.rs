@@ -97,7 +97,7 @@ fn the_page_of_hazards_lists_all_their_tests() {
         missing.is_empty() && gone.is_empty(),
         "docs/hazards.md lacks {missing:#?}, and lists {gone:#?}, which are not there"
     );
-    assert!((1..=25).all(|hazard| there.iter().any(|(h, ..)| *h == hazard)));
+    assert!((1..=27).all(|hazard| there.iter().any(|(h, ..)| *h == hazard)));
 }
 
 /// The first cell of a row holds messages, with `…` for what varies.

@@ -15,7 +15,8 @@ const AGAIN: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "of-the-default-user";
 const OWN_PASSWORD: &str = "of-the-proxys-user";
 /// As docs/operations.md says.
-const RIGHTS: &str = "+info +client|info +config|get +config|set +command +replicaof +replconf +psync +ping";
+const RIGHTS: &str =
+    "+info +client|info +client|kill +config|get +config|set +command +replicaof +replconf +psync +ping";
 
 /// A cell whose server has a password, beside those of `redoubt dev up`.
 struct Cell {

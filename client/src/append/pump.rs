@@ -99,8 +99,8 @@ impl Pump {
                 Over::Fault(fault) => self.client.inner.nodes.failed(node, &fault),
                 Over::Again(refused) => {
                     self.refused(node, &refused);
-                    // One node may lack the journal for a while. The others know whether it was deleted.
-                    if refused.reason == Reason::UnknownJournal
+                    // One node may lack the journal for a while. The others know whether it was deleted or replaced.
+                    if refused.scope() == Scope::ThisNode
                         && let Err(ClientError::Refused { reason, message }) =
                             self.client.describe(RPC_DEADLINE).await
                     {

@@ -86,7 +86,7 @@ pub struct JournalCopy {
 #[derive(Clone, Debug)]
 pub(super) struct NodeList {
     node: String,
-    confirmed: bool,
+    pub(super) confirmed: bool,
     has_catalog: bool,
     journals: Vec<ListedJournal>,
 }
@@ -134,6 +134,10 @@ impl NodeList {
                 members_note: String::new(),
             }],
         }
+    }
+
+    pub(super) fn confirmed_if(self, confirmed: bool) -> Self {
+        NodeList { confirmed, ..self }
     }
 
     /// The cluster id of `default`, if the caller may read that journal.

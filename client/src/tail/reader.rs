@@ -242,17 +242,9 @@ impl Reader {
             Scope::ThisNode => {
                 self.leave(node, &why);
                 self.judge(node, Verdict::Foreign);
-                let is_final = match refused.reason {
-                    // Earlier verdicts may be out of date: a node that lacked the journal may have it by now.
-                    Reason::UnknownJournal => {
-                        matches!(
-                            self.client.describe(RPC_DEADLINE).await,
-                            Err(ClientError::Refused { .. })
-                        )
-                    }
-                    _ => self.verdicts.iter().all(|v| matches!(v, Some(Verdict::Foreign))),
-                };
-                if !is_final {
+                // Earlier verdicts may be out of date: a node that lacked the journal may have it by now.
+                let described = self.client.describe(RPC_DEADLINE).await;
+                if !matches!(described, Err(ClientError::Refused { .. })) {
                     return None;
                 }
             }
@@ -310,6 +302,9 @@ impl Reader {
     async fn stream(&mut self, node: usize) -> Result<Infallible, Over> {
         let client = self.client.clone();
         let inner = &client.inner;
+        if let Answered::Refused(refused) = client.know_cluster(node, RPC_DEADLINE).await? {
+            return Err(Over::Refused(refused));
+        }
         let request = v1::TailRequest {
             start: None,
             cluster_id: inner.cluster_id(),
@@ -386,7 +381,7 @@ impl Reader {
         match message.event {
             Some(tail_response::Event::Start(start)) => {
                 let cluster = cluster_id("start.cluster_id", &start.cluster_id)?;
-                self.client.inner.pin(cluster).map_err(Over::Refused)?;
+                self.client.inner.check_cluster(cluster).map_err(Over::Refused)?;
                 self.verifier
                     .start(&lineage_from(&start.lineage)?, Offset::new(start.tail))?;
                 return Ok(true);

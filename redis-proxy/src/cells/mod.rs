@@ -3,6 +3,7 @@
 //! What is known here decides only where clients are sent and who is asked first. Who may write is decided by the journal's epochs.
 
 pub(crate) mod health;
+pub(crate) mod holder;
 pub mod peer;
 mod port;
 pub(crate) mod report;

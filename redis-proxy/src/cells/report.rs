@@ -8,13 +8,13 @@ use crate::takeover::server::Server;
 use redoubt_client::{Cell, Client, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{BootTime, Epoch, HolderId, Offset, RunId};
+use redoubt_types::{BootTime, Epoch, HolderId, Offset, ReplId, RunId};
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// How often the server is looked at, and the leader told.
 const EVERY: Duration = Duration::from_millis(500);
-/// Every how many looks its settings are read too: they hardly change.
+/// Every how many looks its settings are read and its stream is checked too: they hardly change.
 const SETTINGS_EVERY: u32 = 10;
 
 /// What was last seen of the cell's server.
@@ -42,6 +42,8 @@ pub(crate) struct Reporter {
     pub(crate) address: String,
     /// Where it speaks Sentinel's protocol.
     pub(crate) sentinel: String,
+    /// Where it answers stale reads.
+    pub(crate) stale_reads: String,
     pub(crate) whereabouts: watch::Sender<Whereabouts>,
     pub(crate) waits: watch::Receiver<Waits>,
 }
@@ -70,11 +72,38 @@ fn unfit(look: &Look, last: Option<&Writer>, waits: &Waits) -> String {
     look.not_to_be_promoted(session).unwrap_or_default()
 }
 
+/// Compares a replica's stream with the journal's lineage (H26).
+#[derive(Default)]
+struct StreamCheck {
+    /// The replid that was last found to be the journal's.
+    known: Option<ReplId>,
+    /// Why the stream was last found to be foreign.
+    foreign: Option<String>,
+}
+
+impl StreamCheck {
+    /// Asks the journal if the replid is new, or a check `is_due`. Returns why the stream is foreign.
+    async fn run(&mut self, client: &Client, look: &Look, is_due: bool) -> Option<String> {
+        if !look.replication.link_up {
+            return None;
+        }
+        let replid = Some(look.replication.replid);
+        if (is_due || self.known != replid)
+            && let Ok(journal) = client.describe(EVERY).await
+        {
+            self.foreign = look.foreign_stream(&journal.into());
+            self.known = replid.filter(|_| self.foreign.is_none());
+        }
+        self.foreign.clone()
+    }
+}
+
 impl Reporter {
     /// Looks, and tells, for ever. `seen` has what was last seen, `hand_over` the epoch that is to end for another cell.
     pub(crate) async fn run(mut self, seen: watch::Sender<Seen>, hand_over: watch::Sender<Option<Epoch>>) {
         let mut settings = Vec::new();
         let mut logged = None;
+        let mut stream = StreamCheck::default();
         for round in 0_u32.. {
             let serves = {
                 let known = self.whereabouts.borrow();
@@ -83,7 +112,8 @@ impl Reporter {
                     .is_some_and(|w| w.holder == Some(self.me) && !w.released)
             };
             let looked = self.server.look().await;
-            if round % SETTINGS_EVERY == 0 && looked.is_ok() {
+            let is_due = round % SETTINGS_EVERY == 0;
+            if is_due && looked.is_ok() {
                 settings = self.server.settings().await;
             }
             let (now, server) = match looked {
@@ -91,6 +121,8 @@ impl Reporter {
                     let last = self.whereabouts.borrow().writer().cloned();
                     let unfit = if serves {
                         String::new()
+                    } else if let Some(why) = stream.run(&self.client, &look, is_due).await {
+                        why
                     } else {
                         unfit(&look, last.as_ref(), &self.waits.borrow())
                     };
@@ -123,6 +155,7 @@ impl Reporter {
                 server,
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
+                stale_reads: self.stale_reads.clone(),
             };
             seen.send_replace(now);
             let reported = self.client.report_cell(&cell, RPC_DEADLINE).await;

@@ -19,7 +19,7 @@ use redoubt_security::limits::{PortLimits, close_with};
 use redoubt_types::limits::{
     ACCEPT_PAUSE, CLIENT_READ_BYTES_MIN, PROVE_DEADLINE, REQUEST_HOLD_BYTES_MAX, RPC_DEADLINE,
 };
-use redoubt_types::{BootTime, Offset, RunId};
+use redoubt_types::{BootTime, Lineage, Offset, RunId};
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -29,12 +29,16 @@ use tokio::sync::watch;
 
 /// How many tails there are to compare with within the bound.
 const TAILS: u32 = 16;
+/// The longest pause between two questions to the journal. After a takeover, reads are refused until the new replid is known.
+const LINEAGE_EVERY: Duration = Duration::from_millis(100);
 /// What stands in front of each read.
 const WHAT_IS_HELD: &[u8] = b"*2\r\n$4\r\nINFO\r\n$11\r\nreplication\r\n";
 /// How long an answer may take that nobody waits for.
 const UNWANTED_MAX: Duration = Duration::from_secs(1);
 /// Scripts call themselves reads, but one that runs on keeps the server from taking over.
 const SCRIPTS: [&str; 3] = ["eval_ro", "evalsha_ro", "fcall_ro"];
+/// Clients of replicas check the server's role with these. They show offsets and key counts, so they are judged as reads are.
+const OF_REPLICAS: [&str; 2] = ["info", "role"];
 /// What clients say of themselves.
 const OF_CONNECTIONS: [&str; 15] = [
     "ping",
@@ -70,8 +74,14 @@ pub(crate) struct StaleReads {
     pub(crate) server: watch::Receiver<Seen>,
 }
 
-/// When the journal was asked, and where its tail was.
-type Tails = VecDeque<(BootTime, Offset)>;
+/// The journal's recent answers.
+#[derive(Default)]
+struct Tails {
+    /// When the journal was asked, and where its tail was.
+    recent: VecDeque<(BootTime, Offset)>,
+    /// The newest lineage. An offset under any other replid counts another journal's bytes (H26).
+    lineage: Option<Lineage>,
+}
 
 /// What all connections share.
 struct Common {
@@ -95,7 +105,7 @@ struct There {
 impl StaleReads {
     /// Answers for ever.
     pub(crate) async fn run(self) {
-        let (told, tails) = watch::channel(Tails::new());
+        let (told, tails) = watch::channel(Tails::default());
         let (learned, reads) = watch::channel(BTreeSet::new());
         let _following = self
             .env
@@ -127,11 +137,12 @@ async fn follow(env: Env, client: Client, age_max: Duration, told: watch::Sender
         let asked = env.now();
         if let Ok(journal) = client.describe(RPC_DEADLINE).await {
             told.send_modify(|tails| {
-                tails.push_back((asked, journal.position.tail));
-                tails.retain(|(at, _)| env.now().since(*at) <= age_max);
+                tails.recent.push_back((asked, journal.position.tail));
+                tails.recent.retain(|(at, _)| env.now().since(*at) <= age_max);
+                tails.lineage = Some(journal.lineage);
             });
         }
-        env.sleep(age_max / TAILS).await;
+        env.sleep((age_max / TAILS).min(LINEAGE_EVERY)).await;
     }
 }
 
@@ -179,7 +190,7 @@ impl Common {
         let reads = self.reads.borrow();
         let of_name = |name: &str| match name {
             name if OF_CONNECTIONS.contains(&name) => Some(Kind::OfConnection),
-            name if reads.contains(name) => Some(Kind::Read),
+            name if reads.contains(name) || OF_REPLICAS.contains(&name) => Some(Kind::Read),
             _ => None,
         };
         let word = String::from_utf8_lossy(head.arg(1)).to_ascii_lowercase();
@@ -216,7 +227,11 @@ impl Common {
             return Some(format!("STALE the server's data may not be the journal's: {why}"));
         }
         let tails = self.tails.borrow();
-        let reached = tails.iter().rev().find(|(_, tail)| *tail <= held.offset);
+        let is_foreign = |lineage: &Lineage| lineage.steps().all(|step| step.replid != held.replid);
+        if tails.lineage.as_ref().is_some_and(is_foreign) {
+            return Some("STALE the journal does not know the server's replid".to_owned());
+        }
+        let reached = tails.recent.iter().rev().find(|(_, tail)| *tail <= held.offset);
         let is_recent = reached.is_some_and(|(asked, _)| self.env.now().since(*asked) <= self.age_max);
         (!is_recent).then(|| {
             format!(
@@ -272,7 +287,8 @@ impl Common {
                 }
                 Some(RequestEvent::Body { last, .. }) if kind == Kind::Other => {
                     if last {
-                        let name = String::from_utf8_lossy(&name);
+                        // A line end in the name would make a second reply of the rest.
+                        let name = String::from_utf8_lossy(&name).replace(['\r', '\n'], " ");
                         let refusal =
                             format!("-ERR '{name}' is no read, and this port is for reads of a replica\r\n");
                         conn.write_all(refusal.as_bytes()).await?;

@@ -3,9 +3,16 @@
 //! What the journal says is taken only as it goes on: epochs grow, and the first word of each node that tells is one for which a quorum
 //! vouches. So a chain of cells, each of which believes that the next one serves, has growing epochs, and never closes to a circle.
 
+use super::holder;
 use redoubt_client::{Client, Writer};
-use redoubt_types::{Epoch, HolderId};
+use redoubt_env::Env;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, Epoch, HolderId};
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How often the renewals of a writer of an earlier release are checked.
+const RENEWALS_EVERY: Duration = Duration::from_millis(100);
 
 /// Another cell that serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +34,8 @@ pub struct Whereabouts {
     /// Where clients reach this cell.
     own: Option<String>,
     writer: Option<Writer>,
+    /// The end of the last lease that a writer was seen to renew.
+    renewed_until: BootTime,
 }
 
 impl Whereabouts {
@@ -36,7 +45,24 @@ impl Whereabouts {
             me,
             own,
             writer: None,
+            renewed_until: BootTime::default(),
         }
+    }
+
+    /// This process's holder id.
+    pub(crate) fn me(&self) -> HolderId {
+        self.me
+    }
+
+    /// Whether another cell serves that can't prove its identity.
+    fn is_unproven(&self) -> bool {
+        self.elsewhere()
+            .is_some_and(|other| !holder::confirms_itself(other.holder))
+    }
+
+    /// Whether such a cell has not been seen to renew its lease. Any process may have its address, so it gets no new clients (H26).
+    pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
+        self.is_unproven() && now >= self.renewed_until
     }
 
     /// The newest writer, if one was heard of.
@@ -86,11 +112,47 @@ pub async fn follow(client: Client, told: watch::Sender<Whereabouts>) {
     }
 }
 
+/// Watches the renewals of a writer that can't prove its identity, for ever. The leader's count of the lease would not do: each new
+/// leader grants a dead writer a full lease.
+pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sender<Whereabouts>) {
+    let (mut last, mut was_gone) = (None, false);
+    loop {
+        let (asked, known) = (env.now(), told.borrow().clone());
+        let writer = match known.is_unproven() {
+            true => client
+                .describe(RPC_DEADLINE)
+                .await
+                .ok()
+                .map(|journal| journal.writer),
+            false => known.writer,
+        };
+        if let Some(writer) = writer {
+            let renewal = (writer.epoch, writer.renewed_wall);
+            if let Some((earlier, asked_before)) = last.replace((renewal, asked))
+                && earlier != renewal
+            {
+                // Clients poll this time, so nobody is woken.
+                told.send_if_modified(|known| {
+                    known.renewed_until = asked_before.plus(writer.lease);
+                    false
+                });
+            }
+        }
+        let is_gone = told.borrow().may_be_gone(env.now());
+        if is_gone && !was_gone {
+            tracing::info!(
+                "clients wait until the writer renews its lease: it is of an earlier release, and can't prove its identity"
+            );
+        }
+        was_gone = is_gone;
+        env.sleep(RENEWALS_EVERY).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use redoubt_types::WallTime;
-    use std::time::Duration;
 
     fn writer(epoch: u64, holder: u64, address: &str) -> Writer {
         Writer {

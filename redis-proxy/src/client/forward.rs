@@ -8,15 +8,17 @@
 //! Promises that nobody is passed on twice: a cell that does not serve, and is told the word, says so and closes. It has to have read a
 //! client's first bytes for that, which costs nothing, since a client always speaks first.
 //!
-//! Another journal's cell may have taken a dead writer's address. So a cell of a named journal first says that name, and passes nobody on
-//! unless the other proxy confirms it.
+//! A stock server or another journal's cell may have taken a dead writer's address (H26). So the standby first sends an *introduction*
+//! that names the writer's holder id, and forwards no client unless the other proxy confirms it. A writer of an earlier release confirms
+//! only the name of a named journal. It gets clients only while it renews its lease.
 
 use super::{Arrival, Common, TOO_MANY, turn_away};
+use crate::cells::holder;
 use crate::cells::whereabouts::{Elsewhere, Whereabouts};
 use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
-use redoubt_types::JournalName;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
+use redoubt_types::{HolderId, JournalName};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,10 +30,12 @@ use tokio::sync::watch;
 const WORD: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
 /// What a cell that does not serve says to that.
 const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
-/// How a cell of a named journal begins. The name follows. A server answers it with an error.
+/// How an introduction begins. The name of a holder or of a journal follows. A server answers it with an error.
 const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
-/// What a proxy says to the name of its own journal. No server does.
-const SAME_JOURNAL: &[u8] = b"+SAME-JOURNAL\r\n";
+/// A proxy's answer to an introduction that names it or its journal. No server answers so.
+const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
+/// How long a cell of `default` waits for an introduction before it serves a silent client. A standby that is later tries again.
+const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
 /// Bytes of an answer to the word at most.
 const ANSWER_BYTES_MAX: usize = 1024;
 /// How long a connection to a cell that serves no more is kept: it may still get answers.
@@ -47,10 +51,37 @@ pub(super) enum Passed {
     Back(Arrival),
 }
 
-/// What a cell of `journal` says before the word. `None` for `default`, whose cells may run an earlier version.
-pub(super) fn introduction(journal: &JournalName) -> Option<Vec<u8>> {
-    let name = format!("${}\r\n{journal}\r\n", journal.as_str().len());
-    (!journal.is_default()).then(|| [INTRODUCTION, name.as_bytes()].concat())
+/// The introductions that this cell confirms.
+pub(super) struct Introductions {
+    of_holder: Vec<u8>,
+    /// `None` for `default`: its cells of earlier releases send and confirm no introduction.
+    of_journal: Option<Vec<u8>>,
+}
+
+impl Introductions {
+    pub(super) fn new(me: HolderId, journal: &JournalName) -> Self {
+        Introductions {
+            of_holder: introduction_of_holder(me),
+            of_journal: (!journal.is_default()).then(|| introduction(journal.as_str())),
+        }
+    }
+
+    /// The strongest introduction that `writer` can confirm.
+    fn towards(&self, writer: HolderId) -> Option<Vec<u8>> {
+        match holder::confirms_itself(writer) {
+            true => Some(introduction_of_holder(writer)),
+            false => self.of_journal.clone(),
+        }
+    }
+}
+
+/// No journal's name contains a space.
+fn introduction_of_holder(holder: HolderId) -> Vec<u8> {
+    introduction(&format!("holder {}", holder.get()))
+}
+
+fn introduction(name: &str) -> Vec<u8> {
+    [INTRODUCTION, format!("${}\r\n{name}\r\n", name.len()).as_bytes()].concat()
 }
 
 /// Reads until it is clear whether `input` begins with `expected`. `None` when the other side is gone.
@@ -62,17 +93,27 @@ async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &
     Some(input.starts_with(expected))
 }
 
-/// Confirms the `introduction` of a cell of the same named journal. `None` when the client is gone, or is a cell of another.
-pub(super) async fn hear_introduction(
-    common: &Common,
-    arrival: &mut Arrival,
-    introduction: &[u8],
-) -> Option<()> {
-    if !begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
-        return hear_first(common, arrival).await;
+/// Confirms an introduction that names this process or its journal. `None` when the client is gone, or is a cell that looks for another
+/// writer.
+pub(super) async fn hear_introduction(common: &Common, arrival: &mut Arrival) -> Option<()> {
+    let Introductions {
+        of_holder,
+        of_journal,
+    } = &common.introductions;
+    if of_journal.is_none() {
+        let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
+        // A client that has sent a part of a command and closes is served too: the server decides what becomes of it.
+        if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
+            return Some(());
+        }
     }
-    arrival.input.advance(introduction.len());
-    arrival.conn.write_all(SAME_JOURNAL).await.ok()
+    for introduction in std::iter::once(of_holder).chain(of_journal) {
+        if begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
+            arrival.input.advance(introduction.len());
+            return arrival.conn.write_all(CONFIRMED).await.ok();
+        }
+    }
+    hear_first(common, arrival).await
 }
 
 /// Reads what a client says first. `None` when it is gone, or is a cell that was told so.
@@ -89,6 +130,10 @@ pub(super) async fn hear_first(common: &Common, arrival: &mut Arrival) -> Option
 
 /// Passes a client on to the cell that serves `to`, for as long as it does.
 pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewhere) -> Passed {
+    if common.whereabouts.borrow().may_be_gone(common.env.now()) {
+        common.env.sleep(AGAIN).await;
+        return Passed::Back(arrival);
+    }
     // It takes a file more than its own, as who has a connection of its own here.
     let Ok(_place) = Arc::clone(&common.own).try_acquire_owned() else {
         turn_away(&common.env, arrival.conn, TOO_MANY).await;
@@ -160,15 +205,15 @@ async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<d
     if common.options.proxy_protocol || peer_port.is_some() {
         conn.write_all(header_of(peer).as_bytes()).await?;
     }
-    let introduction = common.introduction.as_deref();
-    conn.write_all(&[introduction.unwrap_or_default(), WORD].concat())
+    let introduction = common.introductions.towards(to.holder);
+    conn.write_all(&[introduction.as_deref().unwrap_or_default(), WORD].concat())
         .await?;
     let mut answer = BytesMut::with_capacity(ANSWER_BYTES_MAX);
     if introduction.is_some() {
-        match begins_with(&mut conn, &mut answer, SAME_JOURNAL).await {
-            Some(true) => answer.advance(SAME_JOURNAL.len()),
+        match begins_with(&mut conn, &mut answer, CONFIRMED).await {
+            Some(true) => answer.advance(CONFIRMED.len()),
             Some(false) if is_full(&answer) => {}
-            Some(false) => return Err(io::Error::other("it is no cell of this journal")),
+            Some(false) => return Err(io::Error::other("another program answers there")),
             None => return Err(io::Error::other("it closed the connection")),
         }
     }

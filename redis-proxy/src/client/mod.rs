@@ -108,8 +108,8 @@ struct Common {
     draining: watch::Receiver<bool>,
     /// Begins every marker's name; random per process, so that no client can guess it.
     marker_prefix: Arc<str>,
-    /// What the cells of a named journal say to each other first.
-    introduction: Option<Vec<u8>>,
+    /// The first words of a standby that forwards a client.
+    introductions: forward::Introductions,
     /// The way to the present session's worker.
     door: watch::Sender<Option<mpsc::Sender<Arrival>>>,
     /// Places for connections that clients who share have of their own.
@@ -170,7 +170,7 @@ pub async fn serve(
             options: options.clone(),
             draining: draining.clone(),
             marker_prefix: Arc::clone(&marker_prefix),
-            introduction: forward::introduction(&options.journal),
+            introductions: forward::Introductions::new(whereabouts.borrow().me(), &options.journal),
             door: watch::Sender::new(None),
             own: Arc::clone(&own),
             log: Arc::clone(&log),
@@ -316,12 +316,10 @@ async fn session_of(serving: &mut watch::Receiver<Option<Arc<Session>>>) -> Opti
 
 /// Serves a client here, or has it served where that is done.
 async fn serve_one(common: Arc<Common>, mut arrival: Arrival) {
-    if let Some(introduction) = &common.introduction {
-        tokio::select! {
-            biased; // what has arrived is still answered
-            heard = forward::hear_introduction(&common, &mut arrival, introduction) => if heard.is_none() { return },
-            () = asked_to_drain(&common) => return,
-        }
+    tokio::select! {
+        biased; // what has arrived is still answered
+        heard = forward::hear_introduction(&common, &mut arrival) => if heard.is_none() { return },
+        () = asked_to_drain(&common) => return,
     }
     let mut until = common.env.now().plus(common.options.release_deadline);
     let mut is_heard = false;

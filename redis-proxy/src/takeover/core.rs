@@ -25,7 +25,7 @@ use crate::session::EndReason;
 use phase::{Path, Phase, Progress};
 use redoubt_client::{Grant, Session as SessionRecord};
 use redoubt_env::planted;
-use redoubt_types::{Epoch, LineageStep, ReplId, RunId};
+use redoubt_types::{Epoch, LineageStep, Offset, ReplId, RunId};
 use std::time::Duration;
 
 /// How often a server that is being fed, or is not there, is looked at. A takeover waits half of it.
@@ -43,8 +43,8 @@ pub(super) const STANDS_BY: &str = "another writer has the lease";
 /// How often a server that can't be used is looked at: somebody has to do something first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
 /// How long a replica may make no progress before the epoch is given back (H18), so that another cell can
-/// take it. Longer than a replica's own reconnect.
-const FEED_STALL_MAX: Duration = Duration::from_secs(20);
+/// take it. Longer than a replica's own reconnect, which takes a second.
+const FEED_STALL_MAX: Duration = Duration::from_millis(2500);
 /// First pause after a failure that followed another one; it doubles.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Longest pause between attempts.
@@ -72,8 +72,20 @@ pub struct Takeover {
     /// A process that can't become the journal's, whatever it is fed: its bytes were others, or it passed over some, or could
     /// (H17). With how that was told, since behind enough fed bytes nobody would see it any more.
     poisoned: Option<(RunId, String)>,
+    /// The last epoch was given back because the replay did not feed the server to the tail. The cell asks for no other epoch until the
+    /// replay works, or it would keep winning the lease against cells that can serve (H18).
+    unfed: Option<Unfed>,
     /// Attempts in a row that came to nothing.
     failures: u32,
+}
+
+/// How the replay failed.
+#[derive(Clone, Copy, Debug)]
+enum Unfed {
+    /// It feeds another journal.
+    Foreign,
+    /// The server stopped at this position.
+    StalledAt(Offset, ReplId),
 }
 
 impl Takeover {
@@ -87,6 +99,7 @@ impl Takeover {
             prepared: None,
             unresumable: None,
             poisoned: None,
+            unfed: None,
             failures: 0,
         }
     }
@@ -236,7 +249,7 @@ impl Takeover {
         {
             return self.refuse(why.clone());
         }
-        if look.is_master() || look.master_address().as_deref() != Some(self.replay.as_str()) {
+        if !self.follows_replay(&look) || (look.replication.link_up && self.unfed.is_some()) {
             self.phase = Phase::Describing(look);
             return Action::Describe;
         }
@@ -250,13 +263,44 @@ impl Takeover {
         self.acquire(None)
     }
 
+    fn follows_replay(&self, look: &Look) -> bool {
+        !look.is_master() && look.master_address().as_deref() == Some(self.replay.as_str())
+    }
+
+    /// Asks for the lease again if the replay that failed works by now.
+    fn check_replay(&mut self, look: &Look, past: &Past) -> Action {
+        if let Some(why) = look.foreign_stream(past) {
+            return self.refuse(why);
+        }
+        let at = (look.replication.offset, look.replication.replid);
+        let has_not_moved =
+            matches!(self.unfed, Some(Unfed::StalledAt(offset, replid)) if (offset, replid) == at);
+        if has_not_moved && at != (past.tail, past.lineage.last().replid) {
+            let why = format!(
+                "the replay {} has stopped feeding the server at {}",
+                self.replay, at.0
+            );
+            // The cell reports itself unfit, so that no handover chooses it. The replay may resume at any moment.
+            return Action::Wait {
+                pause: ASK_AGAIN,
+                why,
+                refused: true,
+            };
+        }
+        self.unfed = None;
+        self.acquire(None)
+    }
+
     fn acquire(&mut self, seen: Option<Past>) -> Action {
         self.phase = Phase::Acquiring(seen);
         Action::Acquire
     }
 
-    /// The server is not a replica of our replay: may it be resumed, must it be demoted, or is it foreign?
+    /// A server that is not a replica of our replay is resumed, demoted, or refused as foreign.
     fn described(&mut self, look: Box<Look>, past: Past) -> Action {
+        if self.follows_replay(&look) {
+            return self.check_replay(&look, &past);
+        }
         if self.resumes(&look, &past) {
             return self.acquire(Some(past));
         }
@@ -340,6 +384,12 @@ impl Takeover {
 
     /// The replica was looked at: is it what the journal holds, to the byte (H16)?
     fn fed(&mut self, path: Path, run_id: RunId, progress: Progress, look: Box<Look>, t: Moment) -> Action {
+        if look.foreign_stream(&path.past).is_some() {
+            // Or this epoch is fenced, and the server has the next one's bytes. The next description tells.
+            self.unfed = Some(Unfed::Foreign);
+            let why = format!("the server holds bytes that the journal lacked at the grant: it is {look}");
+            return self.release(path.grant.epoch, why, false);
+        }
         match look.promotable(&path.promotion(run_id)) {
             Ok(()) => match look.not_to_be_promoted(path.past.session.as_ref()) {
                 Some(why) => {
@@ -379,6 +429,9 @@ impl Takeover {
         t: Moment,
     ) -> Action {
         if t.now.since(progress.since) > FEED_STALL_MAX {
+            self.unfed = progress
+                .at
+                .map(|(_, offset, replid)| Unfed::StalledAt(offset, replid));
             let why = format!("the server was not fed to the tail: {why}");
             return self.release(path.grant.epoch, why, false);
         }

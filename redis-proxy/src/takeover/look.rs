@@ -4,7 +4,7 @@
 //! an INFO answer, the journal's word, and a verdict.
 
 use super::fitness::{Settings, fitness_of};
-use redoubt_client::Session as SessionRecord;
+use redoubt_client::{Description, Session as SessionRecord};
 use redoubt_env::planted;
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
 use redoubt_types::limits::{OVERLAP_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
@@ -35,6 +35,16 @@ pub struct Past {
     pub lineage: Lineage,
     /// The journal's tail.
     pub tail: Offset,
+}
+
+impl From<Description> for Past {
+    fn from(journal: Description) -> Self {
+        Past {
+            session: journal.writer.session,
+            lineage: journal.lineage,
+            tail: journal.position.tail,
+        }
+    }
 }
 
 impl Past {
@@ -133,6 +143,19 @@ impl Look {
         }
         let before = self.replication.replid2.as_ref();
         known(&self.replication.replid) || (before.is_some_and(known) && !planted::on("stale_is_foreign"))
+    }
+
+    /// Why this replica's stream is not the journal's (H26). The journal must have been asked after the server, or its tail be final.
+    pub(crate) fn foreign_stream(&self, past: &Past) -> Option<String> {
+        let r = &self.replication;
+        let end = past.lineage.end_of(&r.replid, past.tail);
+        (r.link_up && end.is_none_or(|end| r.offset > end)).then(|| {
+            format!(
+                "its replay feeds the server from another journal, under replid {}: give the proxy and the replay the same \
+                 --endpoints, --journal and --cluster",
+                r.replid
+            )
+        })
     }
 
     /// How many bytes at the end of this *master's* history the journal does not have.

@@ -24,7 +24,7 @@ use crate::capture::link::Link;
 use crate::capture::{Capture, CaptureTerms};
 use crate::cells::report::{Reporter, Seen};
 use crate::cells::whereabouts::{self, Whereabouts};
-use crate::cells::{Told, Waits};
+use crate::cells::{Told, Waits, holder};
 use crate::config::{Config, Reads};
 use crate::hold::{Hold, Horizon};
 use crate::session::{EndReason, Session};
@@ -93,11 +93,7 @@ impl Cell {
         serving: watch::Sender<Option<Arc<Session>>>,
         sessions: Arc<AtomicU64>,
     ) -> Self {
-        let holder = loop {
-            if let Some(holder) = HolderId::new(env.random_nonzero()) {
-                break holder;
-            }
-        };
+        let holder = holder::new(&env);
         let performer = Performer::new(
             env.clone(),
             &config,
@@ -130,10 +126,12 @@ impl Cell {
     }
 
     /// Follows who writes, and tells the journal's leader of this cell, for as long as the tasks are kept.
-    pub(crate) fn tell_others(&self) -> ([Task<()>; 2], Told) {
+    pub(crate) fn tell_others(&self) -> ([Task<()>; 3], Told) {
         let (whereabouts, waits) = (self.whereabouts.subscribe(), self.waits.subscribe());
         let (seen, server) = watch::channel(Seen::default());
         let follows = whereabouts::follow(self.client.clone(), self.whereabouts.clone());
+        let renewals =
+            whereabouts::follow_renewals(self.env.clone(), self.client.clone(), self.whereabouts.clone());
         let reporter = Reporter {
             env: self.env.clone(),
             client: self.client.clone(),
@@ -142,6 +140,7 @@ impl Cell {
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),
             sentinel: self.config.sentinel_at(),
+            stale_reads: self.config.stale_reads_at(),
             whereabouts: self.whereabouts.clone(),
             waits: waits.clone(),
         };
@@ -151,7 +150,14 @@ impl Cell {
             waits,
             server,
         };
-        ([self.env.spawn(follows), self.env.spawn(reports)], told)
+        (
+            [
+                self.env.spawn(follows),
+                self.env.spawn(renewals),
+                self.env.spawn(reports),
+            ],
+            told,
+        )
     }
 
     /// Walks the way to become master, serves, and begins again when a session ends, until `stop` is ready.

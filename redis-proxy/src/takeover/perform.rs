@@ -82,11 +82,7 @@ impl Performer {
                 Err(e) => Event::Failed(e.to_string()),
             },
             Action::Describe => match self.client.describe(JOURNAL_DEADLINE).await {
-                Ok(d) => Event::Described(Box::new(Past {
-                    session: d.writer.session,
-                    lineage: d.lineage,
-                    tail: d.position.tail,
-                })),
+                Ok(journal) => Event::Described(Box::new(Past::from(journal))),
                 Err(e @ ClientError::Refused { reason, .. }) => self
                     .client
                     .why_gone(reason)

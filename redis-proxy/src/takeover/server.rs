@@ -167,9 +167,29 @@ impl Server {
         if let Err(why) = look.promotable(want) {
             return Ok(Err(format!("the check before REPLICAOF NO ONE failed: {why}")));
         }
-        self.ok("REPLICAOF NO ONE", &[b"REPLICAOF", b"NO", b"ONE"])
-            .await?;
+        self.close_clients_and_promote().await?;
         Ok(Ok(self.look().await?))
+    }
+
+    /// A client of the replica would read uncommitted writes from the master, and get replies that no hold has delayed (H27). The
+    /// commands go in one write, so no client can connect between them.
+    async fn close_clients_and_promote(&mut self) -> Result<(), ServerError> {
+        let mut control = self.take_control()?;
+        let commands: [&[&[u8]]; 3] = [
+            &[b"CLIENT", b"KILL", b"TYPE", b"normal"],
+            &[b"CLIENT", b"KILL", b"TYPE", b"pubsub"],
+            &[b"REPLICAOF", b"NO", b"ONE"],
+        ];
+        let mut answers = control.call_all(&commands, CALL_DEADLINE).await?;
+        self.control = Some(control);
+        let promoted = answers.pop().unwrap_or(Value::Null);
+        if let Some(error) = answers.iter().find_map(Value::as_error) {
+            tracing::warn!(
+                "clients that are connected to the server itself were not closed, and can see writes that may be lost: {error}{}",
+                advice(error)
+            );
+        }
+        expect_ok("REPLICAOF NO ONE", &accepted("REPLICAOF NO ONE", promoted)?)
     }
 
     /// Makes the server a replica of the replay, unless it is that already.
@@ -206,30 +226,42 @@ impl Server {
     }
 
     async fn ok(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<(), ServerError> {
-        let answer = self.call(asked, args).await?;
-        if answer.as_str().is_some_and(|text| text.starts_with("OK")) {
-            return Ok(());
-        }
-        Err(ServerError::Answer {
-            asked,
-            answer: format!("{answer:?}"),
-        })
+        expect_ok(asked, &self.call(asked, args).await?)
     }
 
     /// One command on the kept connection: the one whose process the last look was about.
     async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
-        let lost = || ServerError::Changed("the connection was lost".to_owned());
-        let mut control = self.control.take().ok_or_else(lost)?;
+        let mut control = self.take_control()?;
         let answer = control.call(args, CALL_DEADLINE).await?;
         self.control = Some(control);
-        match answer.as_error() {
-            Some(error) => Err(ServerError::Answer {
-                asked,
-                answer: format!("{error}{}", advice(error)),
-            }),
-            None => Ok(answer),
-        }
+        accepted(asked, answer)
     }
+
+    fn take_control(&mut self) -> Result<Control, ServerError> {
+        let lost = || ServerError::Changed("the connection was lost".to_owned());
+        self.control.take().ok_or_else(lost)
+    }
+}
+
+/// Returns the answer, unless it is an error.
+fn accepted(asked: &'static str, answer: Value) -> Result<Value, ServerError> {
+    match answer.as_error() {
+        Some(error) => Err(ServerError::Answer {
+            asked,
+            answer: format!("{error}{}", advice(error)),
+        }),
+        None => Ok(answer),
+    }
+}
+
+fn expect_ok(asked: &'static str, answer: &Value) -> Result<(), ServerError> {
+    if answer.as_str().is_some_and(|text| text.starts_with("OK")) {
+        return Ok(());
+    }
+    Err(ServerError::Answer {
+        asked,
+        answer: format!("{answer:?}"),
+    })
 }
 
 /// What people can do about an answer that would stay the same.

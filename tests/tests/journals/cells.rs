@@ -14,10 +14,10 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
     standby.serves().await;
 
     for journal in ["order", "default"] {
-        // This journal's writer is dead, and had the address where `orders` serves now.
+        // This journal's writer is of an earlier release, and had the address where `orders` serves now.
         let (address, holder) = (format!("127.0.0.1:{}", serving.port), HolderId::new(1).unwrap());
-        nodes
-            .client(journal)
+        let writer = nodes.client(journal);
+        let grant = writer
             .acquire_at(holder, ("dead", &address), 10 * SOON, SOON)
             .await
             .unwrap();
@@ -29,6 +29,8 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
         let mut client = Raw::connect(stranger.port).await;
         client.send(&[b"SET", b"stray", b"1"]).await;
         eventually("a refusal by the other cell", SOON, || async {
+            // Without renewals, the standby would not even connect.
+            writer.renew(grant.epoch, holder, SOON).await.unwrap();
             let log = stranger.proxy.log();
             log.contains("clients can't be passed on to dead")
                 .then_some(())

@@ -216,8 +216,15 @@ impl Cluster {
         eventually("a healthy cluster", SOON, || async {
             // The leader remembers the last report of a stopped cell for a while, so the servers are asked too.
             for server in self.servers() {
-                let (mut conn, mut info) = (server.connect().await, redis::cmd("INFO"));
-                let info: String = info.arg("replication").query_async(&mut conn).await.unwrap();
+                // A promotion closes this connection.
+                let asked = async {
+                    let mut conn = redoubt_tests::try_connect(server.port).await?;
+                    redis::cmd("INFO")
+                        .arg("replication")
+                        .query_async::<String>(&mut conn)
+                        .await
+                };
+                let info = asked.await.map_err(|e| e.to_string())?;
                 if info.contains("master_link_status:down") {
                     return Err(info);
                 }

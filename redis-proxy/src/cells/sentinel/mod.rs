@@ -6,7 +6,7 @@ use super::port;
 use super::whereabouts::Whereabouts;
 use answers::{Answer, At, Known};
 use bytes::{BufMut, Bytes, BytesMut};
-use redoubt_client::Client;
+use redoubt_client::{Client, NodeStatus};
 use redoubt_env::Env;
 use redoubt_env::net::{Conn, Listener};
 use redoubt_resp::reply::{Value, parse_frame};
@@ -15,11 +15,14 @@ use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 /// Connections at most: each client of an application keeps one or two.
 const CONNECTIONS_MAX: usize = 4096;
+/// A cell whose last report is older is not listed as a replica. Cells report twice a second.
+const REPORT_LIFE: Duration = Duration::from_millis(2500);
 /// What is told when another cell serves.
 const SWITCH: &str = "+switch-master";
 
@@ -234,23 +237,28 @@ impl Common {
         if let Answer::Says(value) = known.answer(command, false) {
             return value;
         }
-        known.no_quorum = self
-            .client
-            .describe(RPC_DEADLINE)
-            .await
-            .err()
-            .map(|e| e.to_string());
+        let described = self.client.describe(RPC_DEADLINE).await;
+        let journal = described.as_ref().ok();
+        let (cluster, writer) = (journal.map(|j| j.cluster), journal.and_then(|j| j.writer.holder));
+        known.no_quorum = described.err().map(|e| e.to_string());
         for (_, status) in self.client.status().await {
-            let Ok(status) = status else { continue };
-            let replicas = status
-                .replicas
-                .iter()
-                .filter(|(_, report, _)| report.state == "online");
-            for (_, report, _) in replicas {
-                if let Some(at) = At::of(&report.address)
+            // Any node answers this question, whichever cluster it belongs to.
+            let is_ours = |status: &NodeStatus| cluster.is_none() || status.identity.cluster == cluster;
+            let Some(status) = status.ok().filter(is_ours) else {
+                continue;
+            };
+            // Never a server's own address: a client there would bypass the hold once the server is promoted (H27).
+            let standbys = status.cells.iter().filter(|(cell, age)| {
+                cluster.is_some()
+                    && *age < REPORT_LIFE
+                    && cell.unfit.is_empty()
+                    && Some(cell.holder) != writer
+            });
+            for (cell, _) in standbys {
+                if let Some(at) = At::of(&cell.stale_reads)
                     && !known.replicas.iter().any(|(known, _)| *known == at)
                 {
-                    known.replicas.push((at, report.acked.get()));
+                    known.replicas.push((at, cell.offset.get()));
                 }
             }
             let others = status.cells.iter().filter(|(cell, _)| cell.sentinel != self.own);
@@ -300,9 +308,10 @@ enum Resp {
     Three,
 }
 
+/// Errors quote the client's words. A line end among them would make a second reply of the rest.
 fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.put_u8(kind);
-    out.put_slice(text);
+    out.extend(text.iter().map(|b| if b"\r\n".contains(b) { b' ' } else { *b }));
     out.put_slice(b"\r\n");
 }
 
@@ -379,6 +388,16 @@ mod tests {
         assert_eq!(written(Resp::Two, false), "*2\r\n$1\r\na\r\n*-1\r\n");
         assert_eq!(written(Resp::Three, false), "%1\r\n$1\r\na\r\n_\r\n");
         assert!(written(Resp::Two, true).starts_with('*') && written(Resp::Three, true).starts_with('>'));
+    }
+
+    #[test]
+    fn a_line_end_in_a_commands_name_forges_no_second_reply() {
+        let Answer::Says(refusal) = Known::default().answer(&["x\r\n+OK".to_owned()], true) else {
+            panic!("no answer");
+        };
+        let mut out = BytesMut::new();
+        Resp::Two.put(&refusal, &mut out);
+        assert_eq!(&out[..], b"-ERR unknown command 'x  +ok'\r\n");
     }
 
     #[test]

@@ -153,6 +153,9 @@ impl Worker {
         self.flights.cut();
         self.outbound.clear();
         self.drop_guests(|guest| guest.unanswered > 0);
+        // An administrator ends this connection after giving `default` a password. Older connections would still need none.
+        self.spares.clear();
+        self.sparing = None;
         self.make_link();
     }
 

@@ -24,14 +24,7 @@ fn h16_what_is_not_there_is_not_promoted() {
     loading.server.loading = true;
     let mut unapplied = replica(50, 2, 500);
     unapplied.replication.slave_repl_offset = Some(Offset::new(450));
-    for look in [
-        loading_failed,
-        syncing,
-        loading,
-        unapplied,
-        replica(50, 1, 500),
-        replica(50, 2, 499),
-    ] {
+    for look in [loading_failed, syncing, loading, unapplied, replica(50, 2, 499)] {
         let mut core = core();
         play(&mut core, about_to_be_fed());
         play(&mut core, vec![(looked(look), "wait"), (Event::Done, "look")]);
@@ -40,15 +33,31 @@ fn h16_what_is_not_there_is_not_promoted() {
             vec![(looked(replica(50, 2, 500)), "record session 2 at 500")],
         );
     }
+    // This server is at the tail, but has not heard of the last replid, which began there.
+    play(
+        &mut core(),
+        vec![
+            (Event::Started, "look"),
+            (looked(replica(50, 1, 500)), "acquire"),
+            (
+                granted(2, past(record(1, 40, 500), &[(1, 0), (2, 500)], 500)),
+                "look",
+            ),
+            (looked(replica(50, 1, 500)), "prepare"),
+            (Event::Done, "wait"),
+            (Event::Done, "look"),
+            (looked(replica(50, 2, 500)), "record session 2 at 500"),
+        ],
+    );
     // And these are not the server that the path began with.
-    for look in [
-        replica(51, 2, 500),
-        replica(50, 2, 501),
-        master(50, 3, Some((2, 500)), 500),
+    for (look, action) in [
+        (replica(51, 2, 500), "begin again"),
+        (replica(50, 2, 501), "release 2"),
+        (master(50, 3, Some((2, 500)), 500), "begin again"),
     ] {
         let mut core = core();
         play(&mut core, about_to_be_fed());
-        play(&mut core, vec![(looked(look), "begin again")]);
+        play(&mut core, vec![(looked(look), action)]);
         assert!(!core.holds_epoch());
     }
 }
@@ -186,14 +195,52 @@ fn h18_an_epoch_that_leads_nowhere_is_given_back() {
         "wait",
         "it moves"
     );
-    core.step(Event::Done, later(29));
-    assert_eq!(brief(&core.step(looked(replica(50, 2, 450)), later(29))), "wait");
-    core.step(Event::Done, later(31));
+    core.step(Event::Done, later(12));
+    assert_eq!(brief(&core.step(looked(replica(50, 2, 450)), later(12))), "wait");
+    core.step(Event::Done, later(13));
     assert_eq!(
-        brief(&core.step(looked(replica(50, 2, 450)), later(31))),
+        brief(&core.step(looked(replica(50, 2, 450)), later(13))),
         "release 2"
     );
     assert!(!core.holds_epoch());
+    // The cell leaves the lease to others until its server moves.
+    let journal = || described(past(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
+    play(
+        &mut core,
+        vec![
+            (Event::Done, "begin again"),
+            (Event::Done, "look"),
+            (looked(replica(50, 2, 450)), "describe"),
+            (journal(), "refused"),
+            (Event::Done, "look"),
+            (looked(replica(50, 2, 451)), "describe"),
+            (journal(), "acquire"),
+        ],
+    );
+}
+
+#[test]
+fn h26_a_cell_whose_replay_feeds_another_journal_gives_the_lease_back_and_leaves_it_to_others() {
+    let journal = || described(past(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
+    // Another journal has other replids. The cluster from before a recovery has the same ones, and more bytes.
+    for (replid, offset) in [(9, 100), (2, 600), (1, 1)] {
+        let mut core = core();
+        play(&mut core, about_to_be_fed());
+        play(
+            &mut core,
+            vec![
+                (looked(replica(50, replid, offset)), "release 2"),
+                (Event::Done, "begin again"),
+                (Event::Done, "look"),
+                (looked(replica(50, replid, offset + 14)), "describe"),
+                (journal(), "refused"),
+                (Event::Done, "look"),
+                // The replay was corrected.
+                (looked(replica(50, 2, 300)), "describe"),
+                (journal(), "acquire"),
+            ],
+        );
+    }
 }
 
 #[test]

@@ -1,0 +1,28 @@
+//! A proxy's holder id, which also tells other cells that the proxy can prove its identity.
+//!
+//! A standby reads the writer's holder id from the journal, and has the process at the writer's address confirm it (H26). A proxy of an
+//! earlier release can't do that, and a stranger looks just the same. So the standby must know beforehand whether to demand the proof. A
+//! tag in the id says so, because nodes of all releases store the id unchanged.
+
+use redoubt_env::Env;
+use redoubt_types::HolderId;
+
+/// The upper 24 bits of the id. The id of an earlier release has them by chance once in 16 million starts.
+const TAG: u64 = 0x5e_d0b7;
+/// The lower bits are random.
+const RANDOM_BITS: u32 = 40;
+
+/// Makes the id of this process.
+pub(crate) fn new(env: &Env) -> HolderId {
+    loop {
+        let random = env.random_nonzero() & ((1 << RANDOM_BITS) - 1);
+        if let Some(holder) = HolderId::new(TAG << RANDOM_BITS | random) {
+            return holder;
+        }
+    }
+}
+
+/// Whether the process with this id confirms it to other cells.
+pub(crate) fn confirms_itself(holder: HolderId) -> bool {
+    holder.get() >> RANDOM_BITS == TAG
+}

@@ -1,0 +1,59 @@
+//! H27 with real processes: no client of a standby becomes a client of the master without the hold.
+
+use redoubt_tests::{DevCluster, Options, Raw, connect, eventually};
+use std::collections::HashMap;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(30);
+
+#[tokio::test]
+async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_servers_own_clients() {
+    let cluster = DevCluster::start(Options {
+        cells: 2,
+        ..Options::default()
+    })
+    .await;
+    let journal = cluster.journal();
+    let serving = journal.describe(SOON).await.unwrap().writer.holder_name;
+    let standby = if serving == "proxy-1" {
+        "proxy-2"
+    } else {
+        "proxy-1"
+    };
+    let (sentinel, stale) = (cluster.port(standby) + 3, cluster.port(standby) + 4);
+
+    let announced = eventually("a replica", SOON, || async {
+        let mut ask = redis::cmd("SENTINEL");
+        ask.arg("replicas").arg("mymaster");
+        let replicas: Vec<HashMap<String, String>> =
+            ask.query_async(&mut connect(sentinel).await).await.unwrap();
+        let ports: Vec<_> = replicas.iter().map(|replica| replica["port"].clone()).collect();
+        (!ports.is_empty()).then_some(ports).ok_or("none is listed")
+    })
+    .await;
+    assert_eq!(announced, [stale.to_string()]);
+    let role: Vec<redis::Value> = eventually("an answer to ROLE", SOON, || async {
+        redis::cmd("ROLE").query_async(&mut connect(stale).await).await
+    })
+    .await;
+    assert_eq!(role[0], redis::Value::BulkString(b"slave".to_vec()));
+    let mut forger = Raw::connect(stale).await;
+    forger.send(&[b"x\r\n+OK"]).await;
+    forger.begins("-ERR 'x  +OK' is no read", SOON).await;
+
+    let server = cluster.port(&standby.replace("proxy", "master"));
+    let (mut reader, mut subscriber) = (Raw::connect(server).await, Raw::connect(server).await);
+    reader.send(&[b"PING"]).await;
+    reader.expect("+PONG\r\n", SOON).await;
+    subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
+    subscriber
+        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
+        .await;
+    journal.hand_over(Some(standby), SOON).await.unwrap();
+    reader
+        .closes_without_a_byte(SOON, "a client of the promoted server")
+        .await;
+    subscriber
+        .closes_without_a_byte(SOON, "a subscriber of the promoted server")
+        .await;
+}

@@ -174,7 +174,7 @@ fn servers_since_7_0_say_the_same_of_the_same() {
 }
 
 /// Each changes one thing that a client could see, and each gives another digest than all others.
-const CHANGES: [&str; 25] = [
+const CHANGES: [&str; 24] = [
     "SET change:new 1",
     "SET change:string w",
     "APPEND change:string v",
@@ -193,13 +193,20 @@ const CHANGES: [&str; 25] = [
     "XSETID change:stream 9-9",
     "XGROUP CREATE change:stream h 0",
     "XGROUP SETID change:stream g 1-1",
-    "XGROUP CREATECONSUMER change:stream g d",
-    "XCLAIM change:stream g c 0 1-1 TIME 1700000000001 RETRYCOUNT 1 JUSTID",
-    "XCLAIM change:stream g c 0 1-1 TIME 1700000000000 RETRYCOUNT 5 JUSTID",
+    "XCLAIM change:stream g d 0 1-1 TIME 1700000000000 RETRYCOUNT 1 JUSTID",
+    "XCLAIM change:stream g c 0 2-1 TIME 1700000000000 RETRYCOUNT 1 FORCE JUSTID",
     "XACK change:stream g 1-1",
     "RENAME change:string change:string2",
     "MOVE change:string 9",
     "PFADD change:hll c",
+];
+
+/// A master makes such changes without replicating them. They change the digest of the file, but not its meaning.
+const NOT_REPLICATED: [&str; 4] = [
+    "XGROUP SETID change:stream g 0 ENTRIESREAD 1",
+    "XGROUP CREATECONSUMER change:stream g d",
+    "XCLAIM change:stream g c 0 1-1 TIME 1700000000001 RETRYCOUNT 1 JUSTID",
+    "XCLAIM change:stream g c 0 1-1 TIME 1700000000000 RETRYCOUNT 5 JUSTID",
 ];
 
 #[test]
@@ -229,6 +236,13 @@ fn whatever_a_client_could_see_changed_gives_another_digest() {
     let rdb = server.save();
     let unchanged = read(&rdb, 1 << 20).meaning;
     drop(server);
+    for change in NOT_REPLICATED {
+        let server = filled();
+        server.client().run(change);
+        let changed = read(&server.save(), 1 << 20);
+        assert_eq!(changed.meaning, unchanged, "{change}");
+        assert_ne!(changed.digest, read(&rdb, 1 << 20).digest, "{change}");
+    }
     let mut seen = std::collections::BTreeMap::from([(unchanged.to_bytes(), "nothing")]);
     for change in CHANGES {
         let server = filled();

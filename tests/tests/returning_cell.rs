@@ -61,6 +61,45 @@ async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fai
 }
 
 #[tokio::test]
+async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
+    let cluster = DevCluster::start(Options {
+        cells: 2,
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    for line in [
+        "XADD jobs 1-1 a 1",
+        "XGROUP CREATE jobs g 0",
+        "XREADGROUP GROUP g busy STREAMS jobs >",
+        "XREADGROUP GROUP g idle STREAMS jobs >",
+        "XREADGROUP GROUP g busy STREAMS jobs 0",
+    ] {
+        run(cluster.port("proxy-1"), line).await;
+    }
+    let journal = cluster.journal();
+    let former = journal.describe(SOON).await.unwrap().writer.holder_name;
+    eventually("a standby that is fit", SOON, || journal.hand_over(None, SOON)).await;
+    // A handover demotes the former master without a full sync, so it keeps its own state of the group.
+    let former = cluster.component(&former.replace("proxy", "master")).address;
+    eventually("a former master that is the only replica", SOON, || async {
+        let nodes = journal.status().await.into_iter();
+        let reports = nodes
+            .filter_map(|(_, status)| status.ok())
+            .flat_map(|status| status.replicas);
+        let replicas: Vec<_> = reports
+            .map(|(_, report, _)| (report.address, report.state))
+            .collect();
+        let follows = replicas == vec![(former.clone(), "online".to_owned()); 3];
+        follows.then_some(()).ok_or(format!("{replicas:?}"))
+    })
+    .await;
+    cluster.fold().await;
+    let logs = cluster.log("replay-1") + &cluster.log("replay-2");
+    assert!(!logs.contains("differs"), "{logs}");
+}
+
+#[tokio::test]
 async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
     let cluster = DevCluster::start(Options {
         cells: 2,

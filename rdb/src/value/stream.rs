@@ -1,8 +1,12 @@
 //! Streams.
 //!
 //! What counts: entries in order, as id, fields and values, however they are cut into nodes; length, last id,
-//! first id, highest deleted id, and how many were ever added; groups with their last id and entries read, their
-//! pending entries with time and count of delivery, and their consumers with what is pending for each.
+//! first id, highest deleted id, and how many were ever added; groups with their last id, their pending entries,
+//! and the consumer of each.
+//!
+//! A master does not replicate all changes of a group: its count of entries read (before Redis 7.4), the time and count of a delivery when a
+//! consumer reads its history, and a consumer that got nothing. A former master differs from its replicas in these, and is healthy. So they
+//! count in the digest of the written value, but not in its meaning.
 //!
 //! What does not: deleted entries; when a consumer was last seen or active, which a replica sets by its own clock; and what Redis 8.6
 //! keeps in order to recognise a message that comes twice: for how long and how many it does is a server's own setting where nobody said
@@ -73,6 +77,7 @@ pub(crate) struct Stream {
     producers_left: u64,
     messages_left: u64,
     groups: Bag,
+    replicated_groups: Bag,
     group: Group,
     consumer: Sip,
     consumer_owned: Bag,
@@ -83,6 +88,11 @@ struct Group {
     sip: Sip,
     pending: Bag,
     consumers: Bag,
+    /// The name and the last id.
+    replicated: Sip,
+    pending_ids: Bag,
+    /// The consumers that have pending entries.
+    owners: Bag,
 }
 
 impl Group {
@@ -91,6 +101,9 @@ impl Group {
             sip: Sip::new(tag::GROUP),
             pending: Bag::default(),
             consumers: Bag::default(),
+            replicated: Sip::new(tag::GROUP),
+            pending_ids: Bag::default(),
+            owners: Bag::default(),
         }
     }
 }
@@ -118,6 +131,7 @@ impl Stream {
             producers_left: 0,
             messages_left: 0,
             groups: Bag::default(),
+            replicated_groups: Bag::default(),
             group: Group::new(),
             consumer: Sip::new(tag::CONSUMER),
             consumer_owned: Bag::default(),
@@ -146,13 +160,10 @@ impl Stream {
                     self.sip.byte(self.version.min(2));
                     Stage::Numbers(0)
                 }
-                Stage::GroupName if self.groups_left == 0 => {
-                    self.groups.write_to(&mut self.sip);
-                    match self.version {
-                        ..4 => return Ok(Some(self.found())),
-                        _ => Stage::Settings(0),
-                    }
-                }
+                Stage::GroupName if self.groups_left == 0 => match self.version {
+                    ..4 => return Ok(Some(self.found())),
+                    _ => Stage::Settings(0),
+                },
                 Stage::ProducerName if self.producers_left == 0 => Stage::Totals(0),
                 Stage::MessageName if self.messages_left == 0 => {
                     self.producers_left -= 1;
@@ -180,10 +191,14 @@ impl Stream {
     }
 
     fn found(&self) -> Found {
-        let written = self.sip.finish();
+        let with = |groups: &Bag| {
+            let mut sip = self.sip.clone();
+            groups.write_to(&mut sip);
+            sip.finish()
+        };
         Found {
-            written,
-            meaning: (!self.odd).then_some(written),
+            written: with(&self.groups),
+            meaning: (!self.odd).then(|| with(&self.replicated_groups)),
         }
     }
 
@@ -225,6 +240,7 @@ impl Stream {
             Stage::PendingId => lexer.fixed::<16>(input).map(|raw| {
                 self.consumer = Sip::new(tag::PENDING);
                 self.consumer.raw(&raw);
+                self.group.pending_ids.add(of_id(raw));
                 Ok(Stage::PendingTime)
             }),
             Stage::OwnedId => lexer.fixed(input).map(|raw| {
@@ -273,6 +289,9 @@ impl Stream {
             }
             Stage::GroupNumbers(at) => {
                 self.group.sip.number(n);
+                if at == 1 {
+                    self.group.replicated = self.group.sip.clone();
+                }
                 if at + 1 < self.group_numbers() {
                     Stage::GroupNumbers(at + 1)
                 } else {
@@ -324,6 +343,9 @@ impl Stream {
     fn end_consumer(&mut self) {
         self.consumer_owned.write_to(&mut self.consumer);
         self.group.consumers.add(self.consumer.finish());
+        if self.consumer_owned.count > 0 {
+            self.group.owners.add(self.consumer.finish());
+        }
         self.consumer = Sip::new(tag::CONSUMER);
         self.consumer_owned = Bag::default();
         self.consumers_left -= 1;
@@ -334,6 +356,9 @@ impl Stream {
         group.pending.write_to(&mut group.sip);
         group.consumers.write_to(&mut group.sip);
         self.groups.add(group.sip.finish());
+        group.pending_ids.write_to(&mut group.replicated);
+        group.owners.write_to(&mut group.replicated);
+        self.replicated_groups.add(group.replicated.finish());
         self.groups_left -= 1;
     }
 

@@ -145,6 +145,24 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
         let why = acquired.expect_err("it may not write").to_string();
         assert!(why.contains(whose) && why.contains("the role writer"), "{why}");
     }
+    // An agent has a cell's certificate. It reads the operator's journal, and only an admin writes it.
+    let state = JournalName::parse("operator").unwrap();
+    let created = cluster
+        .journal()
+        .create_journal(&state, Default::default(), SOON)
+        .await;
+    created.unwrap();
+    let [agent, operator] = ["cell", "admin"]
+        .map(|whose| client(cluster.endpoints(), &cluster.certificate(whose)).of_journal(&state));
+    eventually("a journal that serves", SOON, || agent.describe(SOON)).await;
+    let me = HolderId::new(7).unwrap();
+    let why = agent
+        .acquire(me, "x", SOON, SOON)
+        .await
+        .expect_err("it may not write");
+    assert!(why.to_string().contains("the role admin of operator"), "{why}");
+    operator.acquire(me, "x", SOON, SOON).await.unwrap();
+
     let compact = ["compact", "--endpoints", &endpoints];
     let (code, said) = redoubt(&cluster.certificate("cell"), &compact).await;
     assert!(code != 0 && said.contains("the role admin"), "{said}");

@@ -20,6 +20,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
+/// The operator's state. A write there starts servers with any settings on every host, so it needs the role admin.
+const OPERATOR_JOURNAL: &str = "operator";
+
 /// A connection that has passed the TLS handshake, if there is one.
 pub(super) struct Accepted {
     pub(super) conn: Box<dyn Conn>,
@@ -140,7 +143,10 @@ impl Access {
 
     /// Refuses unless the caller has the role in the journal that a request's field names.
     pub(super) fn to_journal(&self, journal: &str) -> Result<(), Status> {
-        let (needed, journal) = (self.needed, meant(journal));
+        let (needed, journal) = match (self.needed, meant(journal)) {
+            (Role::Writer, OPERATOR_JOURNAL) => (Role::Admin, OPERATOR_JOURNAL),
+            other => other,
+        };
         self.demand(
             |known| known.may_in(needed, journal),
             format_args!("the request needs the role {needed} of {journal:.64}"),

@@ -441,3 +441,43 @@ fn catches_a_proxy_that_feeds_a_server_that_is_being_adopted() {
         "h22_demotes_what_is_being_adopted",
     );
 }
+
+#[tokio::test]
+async fn two_adoptions_that_share_a_directory_keep_their_own_files() {
+    let (journals, dir) = (
+        tokio::join!(Journal::start(), Journal::start()),
+        tempfile::tempdir().unwrap(),
+    );
+    let (mut adoptions, mut servers) = (Vec::new(), Vec::new());
+    for journal in [&journals.0, &journals.1] {
+        let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
+        run(&mut server.connect().await, "SET key value").await;
+        let args = [
+            "adopt",
+            "--endpoints",
+            &journal.endpoints,
+            &server.address(),
+            "--dir",
+            dir.path().to_str().unwrap(),
+        ];
+        adoptions.push(Program::start(
+            "redoubt",
+            &args,
+            &journal.dir.path().join("adopt.log"),
+        ));
+        servers.push(server);
+        let client = journal.client();
+        eventually("a first base", SOON, || async {
+            client.describe(SOON).await.unwrap().base.ok_or("there is none")
+        })
+        .await;
+    }
+    // No proxy has come, so both still follow their servers.
+    let names = std::fs::read_dir(dir.path())
+        .unwrap()
+        .map(|file| file.unwrap().file_name());
+    let streams: Vec<_> = names
+        .filter(|name| name.to_string_lossy().ends_with(".stream"))
+        .collect();
+    assert_eq!(streams.len(), 2, "{streams:?}");
+}

@@ -1,7 +1,7 @@
 //! H27 with real processes: no client of a standby becomes a client of the master without the hold.
 
 use redoubt_tests::{DevCluster, Options, Raw, connect, eventually};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_se
     let announced = eventually("a replica", SOON, || async {
         let mut ask = redis::cmd("SENTINEL");
         ask.arg("replicas").arg("mymaster");
-        let replicas: Vec<HashMap<String, String>> =
+        let replicas: Vec<BTreeMap<String, String>> =
             ask.query_async(&mut connect(sentinel).await).await.unwrap();
         let ports: Vec<_> = replicas.iter().map(|replica| replica["port"].clone()).collect();
         (!ports.is_empty()).then_some(ports).ok_or("none is listed")

@@ -27,7 +27,7 @@ use redoubt_client::{
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, Task};
 use redoubt_types::limits::{LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY};
-use redoubt_types::{Base, BaseName, Chain, Db, HolderId, Lineage, Offset, ReplId};
+use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, HolderId, Lineage, Offset, ReplId};
 use snapshot::Snapshot;
 use std::io;
 use std::num::NonZeroU64;
@@ -125,6 +125,8 @@ struct Adopter<'a> {
     env: &'a Env,
     client: &'a Client,
     adoption: &'a Adoption,
+    /// The journal's id.
+    cluster: ClusterId,
     holder: HolderId,
     look: Look,
     told: Arc<Mutex<Told>>,
@@ -183,6 +185,7 @@ async fn adopt_unboxed(
         env,
         client,
         adoption,
+        cluster: journal.cluster,
         holder: holder(env),
         look,
         told: Arc::new(Mutex::new(told)),
@@ -279,9 +282,13 @@ impl Adopter<'_> {
         Follower::attach(self.env, target, db, &self.file("stream")?).await
     }
 
-    /// Where a file of its own is; what a killed adoption left there goes.
+    /// The path of a working file, after removing the file that a killed adoption left there. Each journal has its own names, since
+    /// adoptions may share a directory.
     fn file(&self, what: &str) -> Result<PathBuf, AdoptError> {
-        let path = self.adoption.dir.join(format!("redoubt-adopt.{what}"));
+        let path = self
+            .adoption
+            .dir
+            .join(format!("redoubt-adopt.{}.{what}", self.cluster));
         match self.env.files().remove(&path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(AdoptError::Spool(e)),
             _ => Ok(path),

@@ -112,6 +112,8 @@ pub(crate) const SCRATCH_START_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(20);
 /// Fold: how long it may take to write its RDB. 30 minutes are 100 GB at 55 MB/s.
 pub(crate) const SCRATCH_SAVE_DEADLINE: Duration = Duration::from_secs(1800);
+/// Fold: how long it waits if no replica is live. A replica acknowledges every second, and its replay reports every second.
+pub(crate) const LIVE_REPLICA_WAIT: Duration = Duration::from_secs(4);
 /// Fold: until a live replica names the offset of its RDB. It may have to wait for another child of its own, and waits for further
 /// replicas (`repl-diskless-sync-delay`).
 pub(crate) const LIVE_ANSWER_DEADLINE: Duration = Duration::from_secs(300);

@@ -220,6 +220,36 @@ async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
 }
 
 #[tokio::test]
+async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
+    let bench = Bench::new().await;
+    let journal = &bench.journal;
+    let tail = write_keys(journal, 0);
+    let replica = bench.replica(&[]).await;
+    follows(journal, &replica, tail).await;
+    assert_eq!(
+        replica
+            .call(&["REPLICAOF", "127.0.0.1", &free_port().to_string()])
+            .await,
+        "OK"
+    );
+    until("nobody follows", async || journal.reports().is_empty()).await;
+    let returns = async {
+        let waits = async || {
+            journal
+                .bases
+                .offers()
+                .iter()
+                .any(|offer| offer.message.contains("waiting for a live replica"))
+        };
+        until("the compaction waits", waits).await;
+        replica
+            .call(&["REPLICAOF", "127.0.0.1", &bench.replay.port])
+            .await
+    };
+    assert_eq!(tokio::join!(bench.fold(), returns), (Ok(()), "OK".to_owned()));
+}
+
+#[tokio::test]
 async fn why_nothing_is_folded_is_said() {
     let bench = Bench::new().await;
     let journal = &bench.journal;

@@ -94,6 +94,8 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
         follows.then_some(()).ok_or(format!("{replicas:?}"))
     })
     .await;
+    let port = former.rsplit(':').next().unwrap().parse().unwrap();
+    run(port, "CONFIG SET repl-diskless-sync-delay 0").await;
     cluster.fold().await;
     let logs = cluster.log("replay-1") + &cluster.log("replay-2");
     assert!(!logs.contains("differs"), "{logs}");

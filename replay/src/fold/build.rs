@@ -1,7 +1,7 @@
 //! One fold, from the turn to the commit.
 
 use super::live::{self, Live, LiveError};
-use crate::config::{COMMIT_DEADLINE, FOLD_CONFIRM_DEADLINE, FoldConfig};
+use crate::config::{COMMIT_DEADLINE, FOLD_CONFIRM_DEADLINE, FoldConfig, LIVE_REPLICA_WAIT};
 use crate::master::Shared;
 use crate::scratch::{Content, Scratch, ScratchError, clear_litter, difference, uncertain};
 use crate::source::{Standpoint, walk};
@@ -113,7 +113,7 @@ impl Fold<'_> {
     /// What a live replica holds, the furthest one that answers.
     async fn live(&self, journal: &Description, version: Option<String>) -> Result<Live, FoldError> {
         let shared = self.shared;
-        let candidates = self.candidates().await;
+        let candidates = self.wait_for_candidates().await;
         let env = match self.config.tls.clone() {
             None => shared.env.clone(),
             Some(files) => {
@@ -135,6 +135,20 @@ impl Fold<'_> {
             }
         }
         Err(last)
+    }
+
+    /// A replica that has just loaded its base counts only after its first acknowledgement, and after its replay's next report.
+    async fn wait_for_candidates(&self) -> Vec<String> {
+        let env = &self.shared.env;
+        let until = env.now().plus(LIVE_REPLICA_WAIT);
+        loop {
+            let candidates = self.candidates().await;
+            if !candidates.is_empty() || env.now() >= until {
+                return candidates;
+            }
+            self.say("waiting for a live replica");
+            env.sleep(LIVE_REPLICA_WAIT / 16).await;
+        }
     }
 
     /// Replicas that follow: this replay's own, else those that others feed.

@@ -51,7 +51,7 @@ impl Aligned {
         proxied: &[Frame],
         covered: &mut Covered,
     ) -> Result<(), String> {
-        let (plain, proxied) = (patterns_in_order(plain), patterns_in_order(proxied));
+        let (plain, proxied) = (in_fixed_order(plain), in_fixed_order(proxied));
         for (i, a) in plain.iter().enumerate() {
             let sent = self.answered(a);
             let Some(b) = proxied.get(i) else {
@@ -142,7 +142,7 @@ impl Aligned {
         }
         let executed = sent.name == "exec" && !a.items().is_empty();
         let apart = |frame: &Frame| -> (Vec<Frame>, Vec<Frame>) {
-            let items = patterns_in_order(frame.items());
+            let items = in_fixed_order(frame.items());
             items.into_iter().partition(Frame::is_message)
         };
         let ((a_messages, a_replies), (b_messages, b_replies)) = (apart(a), apart(b));
@@ -200,16 +200,18 @@ fn pushed_alike(a: &Frame, b: &Frame) -> bool {
     a == b || (broken(a) && broken(b)) || (left(a).is_some() && left(a) == left(b))
 }
 
-/// A message comes once for each of its subscriber's patterns that it matches, in the order of a hash table.
-fn patterns_in_order(frames: &[Frame]) -> Vec<Frame> {
+/// A message comes once for each of its subscriber's patterns that it matches, in the order of a hash table. A flush is announced once for
+/// each client that redirects its invalidations here, with the null of that client's protocol, in the order of the server's connections.
+fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
     let mut frames = frames.to_vec();
-    let same = |a: &Frame, b: &Frame| is_pattern(a) && is_pattern(b);
-    for run in frames.chunk_by_mut(same) {
-        if is_pattern(&run[0]) {
-            run.sort_unstable();
-        }
-    }
+    let same = |a: &Frame, b: &Frame| (is_pattern(a) && is_pattern(b)) || (is_flush(a) && is_flush(b));
+    frames.chunk_by_mut(same).for_each(<[Frame]>::sort_unstable);
     frames
+}
+
+/// An invalidation that names no keys.
+fn is_flush(frame: &Frame) -> bool {
+    matches!(frame.items(), [word, keys] if frame.kind() == b'>' && word.says("invalidate") && keys.items().is_empty())
 }
 
 fn is_pattern(frame: &Frame) -> bool {

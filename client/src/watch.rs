@@ -1,6 +1,6 @@
 //! Who writes, and what became of those who did: heard from any node, for as long as somebody listens.
 
-use crate::client::Client;
+use crate::client::{Answered, Client};
 use crate::convert;
 use crate::error::ClientError;
 use crate::health::{Health, Hunt, Next, Want};
@@ -184,6 +184,12 @@ impl WriterWatch {
             Next::Node(node) => node,
             Next::Pause(pause) => return inner.env.sleep(pause.min(PAUSE_MAX)).await,
         };
+        // A request without the id could follow the writer of another cluster (H26).
+        let known = self.client.know_cluster(node, RPC_DEADLINE).await;
+        if !matches!(known, Ok(Answered::Done(()))) {
+            self.health.failed(node, inner.env.now());
+            return;
+        }
         let request = v1::WatchWriterRequest {
             cluster_id: inner.cluster_id(),
             journal: inner.journal.clone(),

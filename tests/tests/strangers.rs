@@ -44,7 +44,7 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
     );
     let address = Forward::start(stock.port).await;
     let advertise = format!("--advertise=127.0.0.1:{}", address.port);
-    let writer = Cell::start_with(&nodes, "default", "default", &[&advertise]).await;
+    let writer = Cell::start_with(&nodes, "default", "default", &[&advertise, "--lease-ms=60000"]).await;
     tokio::join!(writer.serves(), other_cell.serves());
 
     for (round, stranger) in (1..).zip([stock.port, other_cell.port]) {
@@ -77,8 +77,17 @@ async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_it
         .await;
     assert_eq!(keys_at(earlier.port).await, 0);
 
-    journal.renew(grant.epoch, holder, SOON).await.unwrap();
-    client.expect(":1\r\n", SOON).await;
+    let renews = async {
+        loop {
+            journal.renew(grant.epoch, holder, SOON).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = client.expect(":1\r\n", SOON) => {}
+        () = renews => {}
+    }
 }
 
 #[tokio::test]

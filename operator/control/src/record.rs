@@ -78,9 +78,12 @@ impl Record {
         } = &observed.journal
         {
             self.holds_data = true;
-            if self.cluster.is_none() || self.have_all_joined(observed, reporting) {
+            // A record of an earlier release has no id. Its cells belong to this journal if any of them reports to it.
+            if (self.cluster.is_none() && !reporting.is_empty()) || self.have_all_joined(observed, reporting)
+            {
                 self.cluster = Some(end.cluster.clone());
             }
+            self.cluster.get_or_insert_with(|| "unknown".to_owned());
             self.base
                 .take_if(|base| !self.instance.delete || base.end.as_ref() != Some(end));
             if self.master.is_none() {

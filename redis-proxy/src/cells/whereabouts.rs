@@ -4,7 +4,7 @@
 //! vouches. So a chain of cells, each of which believes that the next one serves, has growing epochs, and never closes to a circle.
 
 use super::holder;
-use redoubt_client::{Client, Writer};
+use redoubt_client::{Client, Description, Writer};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId};
@@ -34,8 +34,8 @@ pub struct Whereabouts {
     /// Where clients reach this cell.
     own: Option<String>,
     writer: Option<Writer>,
-    /// The end of the last lease that a writer was seen to renew.
-    renewed_until: BootTime,
+    /// The epoch whose renewal was last seen, and the end of that lease.
+    renewed: (Option<Epoch>, BootTime),
 }
 
 impl Whereabouts {
@@ -45,7 +45,7 @@ impl Whereabouts {
             me,
             own,
             writer: None,
-            renewed_until: BootTime::default(),
+            renewed: (None, BootTime::default()),
         }
     }
 
@@ -62,7 +62,9 @@ impl Whereabouts {
 
     /// Whether such a cell has not been seen to renew its lease. Any process may have its address, so it gets no new clients (H26).
     pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
-        self.is_unproven() && now >= self.renewed_until
+        let (epoch, until) = self.renewed;
+        self.is_unproven()
+            && (now >= until || self.writer.as_ref().is_some_and(|writer| writer.epoch != epoch))
     }
 
     /// The newest writer, if one was heard of.
@@ -112,31 +114,27 @@ pub async fn follow(client: Client, told: watch::Sender<Whereabouts>) {
     }
 }
 
-/// Watches the renewals of a writer that can't prove its identity, for ever. The leader's count of the lease would not do: each new
+/// Watches the renewals of a writer that can't prove its identity, for ever. A valid lease alone would not do: each new
 /// leader grants a dead writer a full lease.
 pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sender<Whereabouts>) {
     let (mut last, mut was_gone) = (None, false);
     loop {
-        let (asked, known) = (env.now(), told.borrow().clone());
-        let writer = match known.is_unproven() {
-            true => client
-                .describe(RPC_DEADLINE)
-                .await
-                .ok()
-                .map(|journal| journal.writer),
-            false => known.writer,
-        };
-        if let Some(writer) = writer {
-            let renewal = (writer.epoch, writer.renewed_wall);
-            if let Some((earlier, asked_before)) = last.replace((renewal, asked))
-                && earlier != renewal
+        let (asked, is_unproven) = (env.now(), told.borrow().is_unproven());
+        if is_unproven && let Ok(journal) = client.describe(RPC_DEADLINE).await {
+            if let Some((earlier, asked_before)) = &last
+                && has_renewed(earlier, &journal)
             {
+                let renewed = (
+                    journal.writer.epoch,
+                    BootTime::plus(*asked_before, journal.writer.lease),
+                );
                 // Clients poll this time, so nobody is woken.
                 told.send_if_modified(|known| {
-                    known.renewed_until = asked_before.plus(writer.lease);
+                    known.renewed = renewed;
                     false
                 });
             }
+            last = Some((journal, asked));
         }
         let is_gone = told.borrow().may_be_gone(env.now());
         if is_gone && !was_gone {
@@ -147,6 +145,15 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sende
         was_gone = is_gone;
         env.sleep(RENEWALS_EVERY).await;
     }
+}
+
+/// Whether the writer renewed its lease between two answers. The journal's wall time never goes back, so it stands still after a writer
+/// whose clock was ahead. One leader's count of the lease tells then.
+fn has_renewed(earlier: &Description, later: &Description) -> bool {
+    let (before, now) = (&earlier.writer, &later.writer);
+    let counts = before.lease_remaining.zip(now.lease_remaining);
+    let has_more_left = earlier.leader == later.leader && counts.is_some_and(|(before, now)| now > before);
+    before.epoch == now.epoch && (before.renewed_wall != now.renewed_wall || has_more_left)
 }
 
 #[cfg(test)]

@@ -87,8 +87,17 @@ fn design_1_rows_for_cells() {
 
 #[test]
 fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
+    // The record of an earlier release has no cluster id.
+    for id in [None, Some("0".to_owned())] {
+        recover_with_record_of(id);
+    }
+}
+
+fn recover_with_record_of(cluster: Option<String>) {
     let mut world = World::new(true);
     world.run(100);
+    assert_eq!(world.record.cluster.as_deref(), Some("0"));
+    world.record.cluster = cluster;
     world.cluster += 1;
     assert_eq!(world.run(999), "");
     assert!(world.step().waits[0].contains("save their data"));

@@ -8,6 +8,7 @@ mod path;
 
 use lab::{A_WHILE, Client, Lab, Plan, SOON};
 use redoubt_env::planted::assert_catches;
+use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::{GUEST_UNANSWERED_FIRST, SPARES_MAX};
 use std::time::Duration;
 
@@ -24,6 +25,15 @@ async fn connections(lab: &Lab) -> usize {
         .call(&[b"CLIENT", b"LIST", b"TYPE", b"normal"], SOON)
         .await;
     list.unwrap().as_str().unwrap().lines().count()
+}
+
+/// The id that the server gave to the proxy's shared connection.
+async fn shared_connection_id(control: &mut Control) -> String {
+    let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
+    let list = list.as_str().unwrap();
+    let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
+    let id = shared.split(' ').next().unwrap();
+    id.strip_prefix("id=").unwrap().to_owned()
 }
 
 async fn eval(client: &mut Client, script: &str) {
@@ -334,10 +344,7 @@ async fn h11_a_script_can_be_ended_although_the_shared_connection_is_lost_and_no
     }
     lab.env.sleep(Duration::from_millis(100)).await;
     let mut control = lab.server.control(&lab.env).await;
-    let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
-    let list = list.as_str().unwrap();
-    let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
-    let id = shared.split(' ').next().unwrap().strip_prefix("id=").unwrap();
+    let id = shared_connection_id(&mut control).await;
     let mut direct = lab.direct().await;
     let script = "while true do end";
     direct
@@ -366,10 +373,6 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
     first.send("PING\r\n").await;
     first.expect("+PONG\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
-    let mut list = async || {
-        let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
-        list.as_str().unwrap().to_owned()
-    };
     // The shared connection, the spares, and this test's own.
     let spares = async {
         while connections(&lab).await < before + SPARES_MAX + 2 {
@@ -377,9 +380,7 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
         }
     };
     lab.env.timeout(SOON, spares).await.unwrap();
-    let list = list().await;
-    let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
-    let id = shared.split(' ').next().unwrap().strip_prefix("id=").unwrap();
+    let id = shared_connection_id(&mut control).await;
     let mut direct = lab.direct().await;
     direct
         .send(format!(

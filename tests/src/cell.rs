@@ -12,8 +12,7 @@ pub struct Cell {
     replay_port: u16,
     /// The proxy.
     pub proxy: Program,
-    /// The server.
-    pub server: Server,
+    _server: Server,
     replay: Program,
     // Dropped last: the programs of a failed test print their logs from it.
     dir: tempfile::TempDir,
@@ -59,7 +58,7 @@ impl Cell {
                 port,
                 &[&["--upstream", &upstream, "--replay", &feed], flags].concat(),
             ),
-            server,
+            _server: server,
             replay,
             dir,
         }

@@ -237,14 +237,7 @@ impl Lab {
 
     /// The server's offset.
     pub(crate) async fn offset(&self) -> Offset {
-        let info = self
-            .server
-            .control(&self.env)
-            .await
-            .call(&[b"INFO", b"replication"], SOON)
-            .await
-            .unwrap();
-        parse_replication(info.as_bytes().unwrap()).unwrap().offset
+        self.server.offset(&self.env).await
     }
 
     /// The journal has committed everything before `end`.

@@ -1,10 +1,11 @@
 //! A real redis-server that counts replication offsets from 0. The system tests of capture use this file too.
 
 use super::SOON;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_proxy::upstream::{Control, Upstream};
 use redoubt_resp::info::{parse_info, parse_replication};
+use redoubt_types::Offset;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -96,6 +97,19 @@ impl Server {
 
     pub(crate) async fn control(&self, env: &Env) -> Control {
         Control::connect(env, &self.upstream(), SOON).await.unwrap()
+    }
+
+    /// The text of `INFO replication`.
+    pub(crate) async fn replication_info(&self, env: &Env) -> Bytes {
+        let mut control = self.control(env).await;
+        let info = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();
+        Bytes::copy_from_slice(info.as_bytes().unwrap())
+    }
+
+    pub(crate) async fn offset(&self, env: &Env) -> Offset {
+        parse_replication(&self.replication_info(env).await)
+            .unwrap()
+            .offset
     }
 
     pub(crate) async fn kill(&mut self) {

@@ -139,27 +139,14 @@ impl Station {
 
     /// The server's offset.
     pub(crate) async fn offset(&self) -> Offset {
-        let info = self
-            .server
-            .control(&self.env)
-            .await
-            .call(&[b"INFO", b"replication"], SOON)
-            .await
-            .unwrap();
-        parse_replication(info.as_bytes().unwrap()).unwrap().offset
+        self.server.offset(&self.env).await
     }
 
     /// What the server believes that capture holds.
     pub(crate) async fn acked_offset(&self) -> Option<Offset> {
-        let info = self
-            .server
-            .control(&self.env)
-            .await
-            .call(&[b"INFO", b"replication"], SOON)
-            .await
-            .unwrap();
+        let info = self.server.replication_info(&self.env).await;
         // slave0:ip=127.0.0.1,port=7000,state=online,offset=14,lag=0
-        let line = parse_info(info.as_bytes().unwrap()).get("slave0")?.to_owned();
+        let line = parse_info(&info).get("slave0")?.to_owned();
         let offset = line.split(',').find_map(|part| part.strip_prefix("offset="))?;
         Some(Offset::new(offset.parse().unwrap()))
     }

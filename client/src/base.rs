@@ -109,7 +109,9 @@ impl BaseReader {
                 name: Some(redoubt_proto::base_name(&self.base.name)),
                 from: self.at,
             };
-            let mut journal = inner.nodes.journal_for_tail(node)?;
+            let mut journal = inner
+                .nodes
+                .journal_for_tail(node, self.client.read_ahead.window_bytes)?;
             let chunks = inner.nodes.within(within, journal.get_base(request)).await?;
             self.from = Some((node, chunks));
         }

@@ -6,10 +6,10 @@ use crate::convert;
 use crate::error::ClientError;
 use crate::health::{Next, Want};
 use crate::nodes::{Fault, Nodes};
-use crate::nouns::{CheckFound, Description, Member, NodeIdentity, NodeStatus, ReplicaReport};
+use crate::nouns::{CheckFound, Description, Member, NodeIdentity, NodeStatus};
 use crate::reason::Reason;
 use crate::refusal::{Refused, Verdicts};
-use crate::tail::Tailer;
+use crate::tail::{ReadAhead, Tailer};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_proto::v1::{self, describe_response};
@@ -35,6 +35,7 @@ pub struct ClientConfig {
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
+    pub(crate) read_ahead: ReadAhead,
 }
 
 pub(crate) struct Inner {
@@ -138,6 +139,7 @@ impl Client {
         let cluster = config.cluster.map_or_else(OnceLock::new, OnceLock::from);
         let journal = config.journal.as_str().to_owned();
         Client {
+            read_ahead: ReadAhead::LARGE,
             inner: Arc::new(Inner {
                 // Nor those of many processes.
                 tails: AtomicUsize::new(env.random_nonzero() as u32 as usize),
@@ -221,43 +223,12 @@ impl Client {
         Tailer::new(self.clone(), first, from, false)
     }
 
-    /// Tells every node how far a replay's replicas are, and which are known to differ from the journal. Best effort: failures are not
-    /// reported. Returns those that another replay found to differ.
-    pub async fn report_replicas(
-        &self,
-        replay: &str,
-        replicas: &[ReplicaReport],
-        differing: &[String],
-    ) -> Vec<String> {
-        let nodes = &self.inner.nodes;
-        let now = self.inner.env.now();
-        let request = v1::ReportReplicasRequest {
-            cluster_id: self.inner.cluster_id(),
-            journal: self.inner.journal.clone(),
-            replay: replay.to_owned(),
-            replicas: replicas.iter().map(convert::report_to).collect(),
-            differing: differing.to_vec(),
-        };
-        let reports = (0..nodes.known()).map(|node| {
-            let request = request.clone();
-            async move {
-                if nodes.health().is_masked(node, now) {
-                    return Vec::new();
-                }
-                let sent = async {
-                    let mut journal = nodes.journal(node)?;
-                    nodes.within(RPC_DEADLINE, journal.report_replicas(request)).await
-                };
-                match sent.await {
-                    Ok(answer) => answer.differing,
-                    Err(fault) => {
-                        nodes.failed(node, &fault);
-                        Vec::new()
-                    }
-                }
-            }
-        });
-        join_all(reports).await.concat()
+    /// The same client, whose tails and base readers each buffer about a tenth as much. They are slower where round trips are long.
+    pub fn with_small_buffers(&self) -> Client {
+        Client {
+            inner: Arc::clone(&self.inner),
+            read_ahead: ReadAhead::SMALL,
+        }
     }
 
     /// How many nodes are configured.

@@ -4,6 +4,7 @@ use crate::nouns::{
     Cell, Description, DiskStatus, FoldStatus, Grant, Happened, JournalEvent, Member, MemberStanding,
     NodeIdentity, NodeStatus, Position, ReplicaReport, Session, Writer,
 };
+use crate::replays::Upstream;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, WallTime};
 use std::time::Duration;
@@ -75,6 +76,7 @@ pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
         stale_reads: c.stale_reads.clone(),
+        upstream: c.upstream.clone().map(upstream),
     })
 }
 
@@ -90,6 +92,28 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
         stale_reads: c.stale_reads.clone(),
+        upstream: c.upstream.clone().map(upstream_to),
+    }
+}
+
+/// A cell's server from the wire.
+pub(crate) fn upstream(u: v1::Upstream) -> Upstream {
+    Upstream {
+        address: u.address,
+        is_tls: u.is_tls,
+        network: u.network,
+        cell_host: u.cell_host,
+        is_master: u.is_master,
+    }
+}
+
+fn upstream_to(u: Upstream) -> v1::Upstream {
+    v1::Upstream {
+        address: u.address,
+        is_tls: u.is_tls,
+        network: u.network,
+        cell_host: u.cell_host,
+        is_master: u.is_master,
     }
 }
 
@@ -258,5 +282,6 @@ pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField>
             })
             .collect::<Result<_, InvalidField>>()?,
         is_open_to_all: s.is_open_to_all,
+        replay_warnings: s.replay_warnings.clone(),
     })
 }

@@ -12,11 +12,13 @@ mod bootstrap;
 mod catalog;
 mod cells;
 mod member;
+mod replays;
 mod watch;
 mod writer;
 
 mod append;
 mod base;
+mod catch_up;
 mod give;
 mod tail;
 
@@ -31,6 +33,7 @@ pub use address::{parse_address, parse_listed_address, refuse_url};
 pub use append::{AppendStart, Appended, Appender};
 pub use base::{BaseReader, Chunks};
 pub use catalog::{JournalCopy, JournalList, ListedJournal};
+pub use catch_up::CatchUp;
 pub use client::{Client, ClientConfig};
 pub use error::{AppendError, ClientError, TailError, WriterError};
 pub use give::NoMajority;
@@ -42,5 +45,6 @@ pub use nouns::{
 };
 pub use reason::Reason;
 pub use redoubt_proto::{ADOPTED, ADOPTING};
+pub use replays::{ReplayAnswer, Upstream, own_network};
 pub use tail::{TailEvent, TailedEntry, Tailer};
 pub use watch::WriterWatch;

@@ -9,7 +9,7 @@ use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_types::limits::{
     CONNECT_DEADLINE, GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX,
-    GRPC_STREAM_WINDOW_BYTES, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT, TAIL_WINDOW_BYTES,
+    GRPC_STREAM_WINDOW_BYTES, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT,
 };
 use std::error::Error;
 use std::future::Future;
@@ -194,11 +194,15 @@ impl Nodes {
 
     /// The journal service of a node over a connection of its own, for one tail. Over a shared one, a few tails whose
     /// consumers don't read would take its whole window, and everybody else would hear nothing.
-    pub(crate) fn journal_for_tail(&self, node: usize) -> Result<JournalClient<Channel>, Fault> {
+    pub(crate) fn journal_for_tail(
+        &self,
+        node: usize,
+        window_bytes: u32,
+    ) -> Result<JournalClient<Channel>, Fault> {
         if planted::on("tails_share_a_connection") {
             return self.journal(node);
         }
-        let channel = self.connect(node, TAIL_WINDOW_BYTES, TAIL_WINDOW_BYTES)?;
+        let channel = self.connect(node, window_bytes, window_bytes)?;
         Ok(JournalClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 

@@ -89,6 +89,8 @@ pub struct Cell {
     pub sentinel: String,
     /// Its stale-reads port, `host:port`; empty if it has none that other hosts can reach.
     pub stale_reads: String,
+    /// Its server, while that is the master or a replica whose link is up.
+    pub upstream: Option<crate::Upstream>,
 }
 
 impl Cell {
@@ -224,7 +226,8 @@ pub struct ReplicaReport {
     pub sent: Offset,
     /// The replid that its link was opened under.
     pub replid: ReplId,
-    /// `sync`, `online` or `waiting`; [`crate::ADOPTING`] or [`crate::ADOPTED`] of a running server that is to become the journal's.
+    /// `waiting`, `sync` until it has caught up with the tail, then `online`;
+    /// [`crate::ADOPTING`] or [`crate::ADOPTED`] of a running server that is to become the journal's.
     pub state: String,
     /// Full syncs answered to this address since the replay started.
     pub full_syncs: u64,
@@ -281,6 +284,8 @@ pub struct NodeStatus {
     pub cells: Vec<(Cell, Duration)>,
     /// Whoever reaches its address may do everything: it listens beyond its machine, and without TLS.
     pub is_open_to_all: bool,
+    /// Unsafe settings that replays reported lately. Each sentence begins with the replay's name.
+    pub replay_warnings: Vec<String>,
 }
 
 /// How a member is, as the leader sees it.

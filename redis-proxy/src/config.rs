@@ -9,8 +9,8 @@ use redoubt_config::{Program, Source, bytes, milliseconds};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
-use redoubt_security::ClusterTls;
 use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
+use redoubt_security::{ClientRole, ClusterTls};
 use redoubt_types::limits::{
     LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, RELEASE_DEADLINE, UNCOMMITTED_BYTES_MAX,
 };
@@ -49,6 +49,10 @@ pub struct Config {
     /// PEM file with the CA that must have signed a client's certificate. Without it, clients need no certificate.
     #[arg(long, requires = "tls_listen", env = "REDOUBT_TLS_CLIENT_CA")]
     pub tls_client_ca: Option<PathBuf>,
+
+    /// Whether a client's certificate needs a role if --cluster-ca signed it. A certificate with a role always needs `writer`.
+    #[arg(long, value_enum, default_value = "required")]
+    pub tls_client_role: ClientRole,
 
     /// Require a PROXY protocol header, version 1 or 2, on each client connection. Only the load balancer should be able to reach
     /// the port.

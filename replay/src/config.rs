@@ -2,6 +2,7 @@
 
 use redoubt_env::net::tls::{ClientFiles, ServerFiles};
 use redoubt_resp::psync::Auth;
+use redoubt_security::PortRoles;
 use redoubt_security::limits::PortOptions;
 use redoubt_types::{ClusterId, JournalName};
 use std::num::NonZeroU64;
@@ -15,6 +16,8 @@ pub struct Config {
     pub listen: String,
     /// Where they connect over TLS, and what they are shown.
     pub tls: Option<(String, ServerFiles)>,
+    /// Which replicas are admitted.
+    pub access: Access,
     /// The journal's nodes, `host:port` each.
     pub endpoints: Vec<String>,
     /// The journal that is replayed.
@@ -29,6 +32,15 @@ pub struct Config {
     pub ports: PortOptions,
     /// How it makes new bases when it is its turn; `None`: it never does.
     pub fold: Option<FoldConfig>,
+}
+
+/// Which replicas a replay admits. The default requires no password.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// The file with the password that replicas must show, on every port.
+    pub password_file: Option<PathBuf>,
+    /// Which certificates open the TLS port.
+    pub roles: PortRoles,
 }
 
 /// The scratch servers that RDBs are made with.
@@ -49,16 +61,30 @@ pub struct FoldConfig {
     pub scratch: ScratchConfig,
     /// What is uploaded at most, bytes a second for one node after the other; `None`: as fast as it goes.
     pub bytes_per_second_max: Option<NonZeroU64>,
-    /// How to log in to replicas, which a new base is compared with.
+    /// How to log in to the live server that a new base is compared with.
     pub auth: Option<Auth>,
     /// How to speak TLS to them, if they do.
     pub tls: Option<ClientFiles>,
 }
 
-/// Connections to one port at most; further ones are refused. One whose replica does not read holds a tail's
-/// window and prefetch (3 MB) and an entry or two, so this bounds memory at about 1 GB, and at next to nothing where
-/// replicas read. Stock servers try again every second.
+/// Connections to one port at most; further ones are refused. Stock servers try again every second.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
+/// Memory for the buffers of all links together.
+pub(crate) const LINKS_BYTES_MAX: usize = 192 << 20;
+/// The buffers of a link that reads far ahead, when its replica reads nothing.
+pub(crate) const LARGE_LINK_BYTES: usize = 5 << 20;
+/// Links that read far ahead at most.
+pub(crate) const LARGE_LINKS_MAX: usize = 12;
+/// The buffers of any other link, when its replica reads nothing.
+pub(crate) const SMALL_LINK_BYTES: usize = 512 << 10;
+/// The same while it sends a base, whose chunks are larger than entries.
+pub(crate) const SMALL_BASE_LINK_BYTES: usize = 1536 << 10;
+/// A link whose write has waited this long is stalled. It is closed if a new link needs its memory.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// How often a follower's offset is compared with the tail, until it has caught up.
+pub(crate) const CATCH_UP_POLL_EVERY: Duration = Duration::from_millis(100);
+/// How long the cells' servers are remembered while the leader names none, as during an election.
+pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
 /// Addresses whose full syncs are remembered after their links are gone.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
 /// Replicas that are named as differing at most: no node hears of more.
@@ -125,6 +151,8 @@ pub(crate) const JOURNAL_SILENCE_MAX: Duration = Duration::from_secs(60);
 pub(crate) const FOLD_DOUBT_EVERY: Duration = Duration::from_secs(15);
 /// Fold: how long a journal without a quorum is waited for.
 pub(crate) const FOLD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
+/// Fold: how often the tail is compared with the offset of a master's RDB.
+pub(crate) const COMMIT_POLL_EVERY: Duration = Duration::from_millis(100);
 /// Fold: how much of an RDB is read at once, bytes.
 pub(crate) const RDB_READ_BYTES: usize = 64 * 1024;
 /// Fold: how long it may take to make a base the journal's.

@@ -16,6 +16,9 @@ pub enum Error {
     /// A certificate, or what belongs to it, can't be used.
     #[error("TLS can't be used: {0}")]
     Tls(io::Error),
+    /// The password for replicas can't be read.
+    #[error("--listen-password-file: {0}")]
+    Password(io::Error),
     /// Replicas can't connect anywhere.
     #[error("--listen none leaves replicas --tls-listen, which is not given")]
     Nowhere,

@@ -1,4 +1,6 @@
 //! A master of its own for one server that is to stand at exactly one offset (H20: over a replica link, never as a client).
+//!
+//! A server replicates only over TCP, so others can reach the port too. It requires a random password, which only that server gets (H28).
 
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
@@ -31,7 +33,13 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
+    /// A new password for one feed.
+    pub(crate) fn new_password(env: &Env) -> String {
+        format!("{:032x}", u128::from_be_bytes(env.random_bytes()))
+    }
+
     /// Listens on `host`, an IP address, on a free port, for a server that is to be given `base` and what follows up to `goal`.
+    /// The server's `masterauth` must be `password`.
     ///
     /// # Errors
     /// When that can't be had.
@@ -39,13 +47,19 @@ impl Feed {
         env: &Env,
         client: Client,
         host: &str,
+        password: Option<String>,
         base: Option<Base>,
         goal: Offset,
     ) -> Result<Self, Error> {
         let listener = listen_on(env, &format!("{}:0", bracketed(host)), &PortOptions::default()).await?;
         let address = listener.local_addr();
         let port = address.rsplit(':').next().unwrap_or_default().to_owned();
-        let shared = Arc::new(Shared::for_rebuild(env.clone(), client, Span { base, end: goal }));
+        let shared = Arc::new(Shared::for_rebuild(
+            env.clone(),
+            client,
+            Span { base, end: goal },
+            password,
+        ));
         Ok(Feed {
             host: host.to_owned(),
             port,

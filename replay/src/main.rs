@@ -13,9 +13,9 @@ use redoubt_client::{parse_listed_address, refuse_url};
 use redoubt_config::{Program, Service};
 use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_metrics::Place;
-use redoubt_replay::{Config, run};
+use redoubt_replay::{Access, Config, run};
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
-use redoubt_security::{ClusterTls, Reloads};
+use redoubt_security::{ClusterTls, PortRoles, Reloads};
 use redoubt_types::{ClusterId, JournalName};
 use secure::Secure;
 use std::path::PathBuf;
@@ -29,6 +29,9 @@ struct Flags {
     /// Address for replicas, which they name in `replicaof`. `none` allows only TLS.
     #[arg(long, value_name = "HOST:PORT|none", default_value = "127.0.0.1:7301", value_parser = refuse_url)]
     listen: String,
+    /// File with the password that replicas must send (`masterauth`), on the plain port and the TLS port.
+    #[arg(long, value_name = "FILE")]
+    listen_password_file: Option<PathBuf>,
     /// The journal's nodes, host:port each, separated by commas.
     #[arg(
         long,
@@ -125,6 +128,10 @@ async fn work(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dyn st
     let towards_replicas = flags.secure.towards_replicas();
     let mut config = Config {
         listen: flags.listen,
+        access: Access {
+            password_file: flags.listen_password_file,
+            roles: PortRoles::new(&env, &flags.tls, flags.secure.tls_client_role)?,
+        },
         tls: flags.secure.files(),
         endpoints: flags.endpoints,
         journal: flags.journal,

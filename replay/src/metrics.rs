@@ -65,6 +65,13 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
         "A replica that holds something else than the journal says: 1 until it has loaded a base",
         differing.into_iter().map(|address| of(&address, true)),
     );
+    let exposures = shared.exposures.iter();
+    page.gauges(
+        "unsafe",
+        "Whether the port of this setting gives the data to strangers",
+        exposures
+            .map(|(setting, warning)| (vec![("setting", (*setting).to_owned())], warning.is_some().into())),
+    );
     page.counter("full_syncs", "Replicas that were given a base", full_syncs);
     let folds = *shared.folds();
     page.counter(

@@ -3,6 +3,7 @@
 use clap::Args;
 use redoubt_client::refuse_url;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles};
+use redoubt_security::ClientRole;
 use std::path::PathBuf;
 
 /// What such replicas are shown.
@@ -22,6 +23,9 @@ pub(crate) struct Secure {
     /// replay also uses TLS when it connects to a replica to check a new base.
     #[arg(long, value_name = "FILE", requires = "tls_listen")]
     tls_client_ca: Option<PathBuf>,
+    /// Whether a replica's certificate needs a role if --cluster-ca signed it. A certificate with a role always needs `reader`.
+    #[arg(long, value_enum, default_value = "required")]
+    pub(crate) tls_client_role: ClientRole,
 }
 
 impl Secure {

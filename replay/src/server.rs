@@ -64,8 +64,12 @@ impl Server {
     }
 
     /// Over a connection of its own, for when the first one may be broken: the server is no replica any more.
-    pub(crate) async fn release(env: &Env, address: &str) -> Result<(), ServerError> {
-        Server::connect(env, address).await?.let_go().await
+    pub(crate) async fn release(
+        env: &Env,
+        address: &str,
+        master_password: Option<&str>,
+    ) -> Result<(), ServerError> {
+        Server::connect(env, address).await?.let_go(master_password).await
     }
 
     /// The IP address at which the server sees this program: it can be reached there in turn, unless something
@@ -122,9 +126,33 @@ impl Server {
         self.ok(&["REPLICAOF", host, port]).await
     }
 
-    /// Makes it a master again.
-    pub(crate) async fn let_go(&mut self) -> Result<(), ServerError> {
-        self.ok(&["REPLICAOF", "NO", "ONE"]).await
+    /// The password that it sends to its master. Empty if it has none.
+    pub(crate) async fn master_password(&mut self) -> Result<String, ServerError> {
+        let answer = self.call(&["CONFIG", "GET", "masterauth"]).await?;
+        let password = answer.field("masterauth").and_then(Value::as_str);
+        password
+            .map(str::to_owned)
+            .ok_or_else(|| ServerError::Unexpected("its masterauth can't be read".to_owned()))
+    }
+
+    /// Sets the password that it sends to its master.
+    pub(crate) async fn set_master_password(&mut self, password: &str) -> Result<(), ServerError> {
+        // The error of `ok` would quote the password.
+        let command = "CONFIG SET masterauth".to_owned();
+        match self.ok(&["CONFIG", "SET", "masterauth", password]).await {
+            Err(ServerError::Silent(_, deadline)) => Err(ServerError::Silent(command, deadline)),
+            Err(ServerError::Refused { .. }) => Err(ServerError::Unexpected(format!("it refused {command}"))),
+            other => other,
+        }
+    }
+
+    /// Makes it a master again, and restores its `master_password` if that is given.
+    pub(crate) async fn let_go(&mut self, master_password: Option<&str>) -> Result<(), ServerError> {
+        self.ok(&["REPLICAOF", "NO", "ONE"]).await?;
+        match master_password {
+            Some(password) => self.set_master_password(password).await,
+            None => Ok(()),
+        }
     }
 
     /// What it is, and its modules with their versions.

@@ -3,7 +3,7 @@
 use crate::common::bases::chain_of;
 use crate::common::journal::{FakeJournal, FakeNode};
 use crate::common::redis::{Redis, until};
-use crate::common::{Running, folding_replay, told_full_syncs};
+use crate::common::{Running, folding_replay, replay, told_full_syncs};
 use redoubt_env::ports::free_port;
 use redoubt_proto::v1::FoldState;
 use redoubt_replay::{FoldConfig, ScratchConfig};
@@ -247,6 +247,53 @@ async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
             .await
     };
     assert_eq!(tokio::join!(bench.fold(), returns), (Ok(()), "OK".to_owned()));
+}
+
+#[tokio::test]
+async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
+    let bench = Bench::new().await;
+    let journal = &bench.journal;
+    // A second journal feeds the master the same stream, and further writes that the first has not committed.
+    let written = FakeJournal::new('a');
+    written.promote('b');
+    let node = written.node("journal-1", None).await;
+    let feeding = replay("127.0.0.1:0", &[&node]).await;
+    let feed = format!("127.0.0.1 {}", feeding.port);
+    let master = Redis::start(&[&["--replicaof", &feed][..], &NO_SYNC_DELAY].concat()).await;
+    journal.set_master(format!("127.0.0.1:{}", master.port));
+    write_keys(journal, 0);
+    write_keys(&written, 0);
+    let compact_ahead = async |then: &dyn Fn()| {
+        let offset = written.append(&[&["INCR", "count"]]);
+        master.fed_to(offset).await;
+        let waits = format!("waiting until offset {offset} is committed");
+        let meanwhile = async {
+            let offers = || journal.bases.offers();
+            until("it waits", async || {
+                offers().iter().any(|offer| offer.message == waits)
+            })
+            .await;
+            then();
+        };
+        (tokio::join!(bench.fold(), meanwhile).0, offset)
+    };
+    let commits = || _ = journal.append(&[&["INCR", "count"]]);
+    let (outcome, committed) = compact_ahead(&commits).await;
+    assert_eq!(outcome, Ok(()));
+    // Another cell takes over, and its writes reach the same offset.
+    let takes_over = || {
+        journal.promote('c');
+        commits();
+    };
+    let why = compact_ahead(&takes_over).await.0.unwrap_err();
+    assert!(why.contains("not committed"), "{why}");
+    let bases: Vec<_> = journal
+        .bases
+        .commits()
+        .iter()
+        .map(|(base, _)| base.at().get())
+        .collect();
+    assert_eq!(bases, [committed]);
 }
 
 #[tokio::test]

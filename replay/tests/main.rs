@@ -9,6 +9,7 @@
 mod base;
 mod common;
 mod fold;
+mod guards;
 mod program;
 mod psync;
 mod rebuild;

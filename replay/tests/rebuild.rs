@@ -43,8 +43,12 @@ async fn filled() -> (FakeJournal, FakeNode, u64) {
 #[tokio::test]
 async fn an_empty_server_becomes_equal_to_the_tail() {
     let (journal, node, tail) = filled().await;
-    let redis = Redis::start(&[]).await;
+    let redis = Redis::start(&["--masterauth", "its-own"]).await;
     let report = rebuild_into(&node, &address(&redis)).await.unwrap();
+    assert_eq!(
+        redis.call(&["CONFIG", "GET", "masterauth"]).await,
+        "masterauth\nits-own"
+    );
     assert_eq!(
         report,
         RebuildReport {
@@ -64,6 +68,13 @@ async fn an_empty_server_becomes_equal_to_the_tail() {
     // It is nobody's replica any more, so what comes later does not reach it.
     journal.append(&[&["SELECT", "0"], &["SET", "later", "1"]]);
     assert_eq!(redis.call(&["EXISTS", "later"]).await, "0");
+}
+
+#[tokio::test]
+async fn a_server_that_refuses_config_is_rebuilt_too() {
+    let (_journal, node, _) = filled().await;
+    let redis = Redis::start(&["--rename-command", "CONFIG", "HIDDEN"]).await;
+    assert_eq!(rebuild_into(&node, &address(&redis)).await.unwrap().keys, 3);
 }
 
 #[tokio::test]

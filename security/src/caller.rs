@@ -5,7 +5,7 @@ use std::io;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// What an organization in a certificate's subject begins with that is a role.
-const PREFIX: &str = "redoubt:";
+pub(crate) const PREFIX: &str = "redoubt:";
 
 /// What somebody may do, from the least to the most; an administrator may do what a writer may, and that what a reader may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -101,7 +101,7 @@ impl Caller {
         Ok((caller, is_limited))
     }
 
-    /// Guards a port that takes every certificate of its CA, with or without a role, and that opens the data of `journal`.
+    /// Checks only that a certificate is not limited to other journals than `journal`. [`crate::PortRoles`] also checks its role.
     ///
     /// # Errors
     /// When the certificate is limited to other journals, or can't be read. A limit with a mistyped role opens no journal.

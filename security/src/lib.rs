@@ -11,6 +11,7 @@ mod caller;
 mod flags;
 pub mod limits;
 mod paced;
+mod port_roles;
 mod redact;
 mod reloads;
 
@@ -19,5 +20,6 @@ pub use authority::{Authority, AuthorityError, Pem, Subject};
 pub use caller::{Caller, Role};
 pub use flags::ClusterTls;
 pub use paced::PacedLog;
+pub use port_roles::{ClientRole, PortRoles};
 pub use redact::redact;
 pub use reloads::Reloads;

@@ -370,7 +370,7 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             journal,
             replay,
             replicas,
-            differing: Vec::new(),
+            ..Default::default()
         };
         let answer = asked.leader.report_replicas(request).await.unwrap().into_inner();
         assert_refused(

@@ -105,6 +105,10 @@ async fn until_healthy(env: &Env, doctor: &Doctor, until: BootTime) -> Note {
             output::note(&format!("  {}: {what}", doctor.name(part)));
         }
         if health.iter().all(Result::is_ok) {
+            // A replica shows old values until it has caught up (H29).
+            let _late = env
+                .timeout(until.since(env.now()), doctor.replicas_have_all())
+                .await;
             return Note::Healthy(health);
         }
         let now = env.now();

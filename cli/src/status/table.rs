@@ -46,6 +46,9 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
         text.push_str("\n\n");
         text.push_str(&replicas(&view.replicas, columns));
     }
+    for warning in &view.replay_warnings {
+        text.push_str(&format!("\n {}", warning.replace(char::is_control, " ")));
+    }
     text
 }
 

@@ -115,6 +115,8 @@ pub(crate) struct View {
     pub(crate) nodes: Vec<NodeView>,
     /// As replays reported them lately.
     pub(crate) replicas: Vec<ReplicaView>,
+    /// Unsafe settings of replays. Each sentence begins with the replay's name.
+    pub(crate) replay_warnings: Vec<String>,
     /// The base that the editlogs are behind; null before the first.
     pub(crate) base: Option<BaseView>,
     /// How folds go, as the leader knows; null if none was heard of.
@@ -313,6 +315,9 @@ impl View {
             view.describe(description, now);
         }
         view.replicas = replicas(&answered, view.tail);
+        view.replay_warnings = answered.iter().flat_map(|s| s.replay_warnings.clone()).collect();
+        view.replay_warnings.sort();
+        view.replay_warnings.dedup();
         view.cells = cells(&answered, &view);
         view.base = base(&answered);
         view.fold = answered.iter().find_map(|s| s.fold.as_ref()).map(fold);

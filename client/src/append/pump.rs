@@ -70,7 +70,10 @@ impl Pump {
         Pump {
             cluster_id: inner.cluster_id(),
             replid: start.replid.to_string(),
-            client: Client { inner },
+            client: Client {
+                inner,
+                read_ahead: crate::tail::ReadAhead::LARGE,
+            },
             start,
             window,
             pushed,

@@ -12,7 +12,7 @@ use crate::refusal::{Refused, Scope};
 use futures_util::future::{BoxFuture, OptionFuture};
 use redoubt_proto::v1::{self, tail_response};
 use redoubt_proto::{InvalidField, cluster_id, epoch, lineage_from, lineage_step_from, replid};
-use redoubt_types::limits::{RPC_DEADLINE, TAIL_PREFETCH_BYTES, TAIL_SILENCE_MAX};
+use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
 use redoubt_types::{Chain, Db, Lineage, Offset, Txid, WallTime};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -72,14 +72,6 @@ enum Verdict {
     Trimmed(Offset),
     /// It did not answer, which may not last.
     Silent,
-}
-
-/// Room that an event takes of what may be read ahead.
-pub(super) fn room_of(event: &TailEvent) -> usize {
-    match event {
-        TailEvent::Entry(entry) => entry.bytes.len().min(TAIL_PREFETCH_BYTES),
-        _ => 0,
-    }
 }
 
 /// See the module's head.
@@ -312,7 +304,9 @@ impl Reader {
             from: self.verifier.position().get(),
             follow: self.follow,
         };
-        let mut journal = inner.nodes.journal_for_tail(node)?;
+        let mut journal = inner
+            .nodes
+            .journal_for_tail(node, client.read_ahead.window_bytes)?;
         let mut messages: Streaming<_> = inner.nodes.within(RPC_DEADLINE, journal.tail(request)).await?;
         self.verifier.opened();
         let mut heard_at = inner.env.now();
@@ -415,7 +409,7 @@ impl Reader {
             let item = match verified {
                 Verified::Began(lineage) => Item::Began(lineage),
                 Verified::Event(event) => {
-                    let room = room_of(&event) as u32;
+                    let room = self.client.read_ahead.room_of(&event) as u32;
                     self.room
                         .acquire_many(room)
                         .await

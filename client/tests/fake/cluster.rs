@@ -78,6 +78,7 @@ impl Cluster for Service {
         Ok(Response::new(v1::StatusResponse {
             cells: Vec::new(),
             is_open_to_all: false,
+            replay_warnings: Vec::new(),
             identity: Some(identity),
             role: if leads { "leader" } else { "follower" }.to_owned(),
             leader: None,

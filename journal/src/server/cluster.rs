@@ -226,6 +226,7 @@ impl ClusterService {
                 _ => Vec::new(),
             },
             is_open_to_all: is_open_to_all(self.node.config()),
+            replay_warnings: self.board.warnings(self.node.env()),
         }))
     }
 }

@@ -19,6 +19,9 @@ use v1::Reason;
 pub(super) const NAME_BYTES_MAX: usize = 128;
 /// Replicas in one report at most: more than a replay has connections.
 const REPLICAS_MAX: usize = 1024;
+/// Warnings in one replay's report at most, and the bytes of each.
+const WARNINGS_MAX: usize = 8;
+const WARNING_BYTES_MAX: usize = 1024;
 /// A replica's address, bytes at most: a host name, a port and brackets.
 pub(super) const ADDRESS_BYTES_MAX: usize = 300;
 
@@ -200,6 +203,9 @@ fn report_of(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
     if r.differing.len() > DIFFERING_MAX {
         let why = format!("lists {}, at most {DIFFERING_MAX} are taken", r.differing.len());
         return Err(InvalidField::new("differing", why));
+    }
+    if r.warnings.len() > WARNINGS_MAX || r.warnings.iter().any(|text| text.len() > WARNING_BYTES_MAX) {
+        return Err(InvalidField::new("warnings", "are too many or too long"));
     }
     for address in &r.differing {
         within("differing", address, ADDRESS_BYTES_MAX)?;
@@ -469,7 +475,7 @@ impl JournalService {
         let r = request.into_inner();
         let refused = self.check(&r.cluster_id, &r.journal);
         let refused = refused.and_then(|()| report_of(&r).map_err(invalid)).err();
-        let mut differing = Vec::new();
+        let (mut differing, mut upstreams) = (Vec::new(), Vec::new());
         if refused.is_none() {
             let mut turns = self.node.turns();
             for replica in &r.differing {
@@ -480,9 +486,14 @@ impl JournalService {
             }
             let reported = r.replicas.iter().map(|replica| &replica.address);
             differing.extend(reported.filter(|a| turns.differing().any(|d| d == *a)).cloned());
-            self.board.put(self.node.env(), r.replay, r.replicas, r.differing);
+            self.board.put(self.node.env(), r);
+            upstreams = super::replicas::upstreams(self.cells.all(self.node.env().now()));
         }
-        Ok(Response::new(v1::ReportReplicasResponse { refused, differing }))
+        Ok(Response::new(v1::ReportReplicasResponse {
+            refused,
+            differing,
+            upstreams,
+        }))
     }
 
     pub(super) async fn get_base(

@@ -14,12 +14,25 @@ const REPLAYS_MAX: usize = 64;
 /// Age at which a report says nothing any more.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// Age at which a cell's report no longer tells the role of its server. Cells report twice a second.
+const UPSTREAM_AGE_MAX_MS: u64 = 2000;
+
+/// The servers of the cells that reported lately.
+pub(super) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
+    let fresh = cells
+        .into_iter()
+        .filter(|cell| cell.age_ms <= UPSTREAM_AGE_MAX_MS);
+    fresh.filter_map(|status| status.cell?.upstream).collect()
+}
+
 /// What one replay said.
 struct Report {
     at: BootTime,
     replicas: Vec<v1::ReplicaReport>,
     /// Those that differ from the journal.
     differing: Vec<String>,
+    /// The replay's unsafe settings.
+    warnings: Vec<String>,
 }
 
 /// The board.
@@ -31,21 +44,16 @@ impl ReplicaBoard {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn put(
-        &self,
-        env: &Env,
-        replay: String,
-        replicas: Vec<v1::ReplicaReport>,
-        differing: Vec<String>,
-    ) {
+    pub(super) fn put(&self, env: &Env, request: v1::ReportReplicasRequest) {
         let mut board = self.lock();
         let at = env.now();
         board.insert(
-            replay,
+            request.replay,
             Report {
                 at,
-                replicas,
-                differing,
+                replicas: request.replicas,
+                differing: request.differing,
+                warnings: request.warnings,
             },
         );
         if board.len() > REPLAYS_MAX
@@ -58,10 +66,10 @@ impl ReplicaBoard {
         }
     }
 
-    /// Whether some replica can be reached only from its own host.
+    /// Whether some online replica can be reached only from its own host.
     pub(super) fn has_one_on_loopback(&self, env: &Env) -> bool {
         let mut reports = self.fresh(env).into_iter().filter_map(|status| status.report);
-        reports.any(|replica| is_loopback(host_of(&replica.address)))
+        reports.any(|replica| replica.state == "online" && is_loopback(host_of(&replica.address)))
     }
 
     pub(super) fn fresh(&self, env: &Env) -> Vec<v1::ReplicaStatus> {
@@ -80,6 +88,22 @@ impl ReplicaBoard {
             .iter()
             .filter(|(_, report)| now.since(report.at) <= REPORT_AGE_MAX);
         fresh.flat_map(of).collect()
+    }
+
+    /// The unsafe settings that replays reported lately, each with its replay's name.
+    pub(super) fn warnings(&self, env: &Env) -> Vec<String> {
+        let (board, now) = (self.lock(), env.now());
+        let fresh = board
+            .iter()
+            .filter(|(_, report)| now.since(report.at) <= REPORT_AGE_MAX);
+        fresh
+            .flat_map(|(replay, report)| {
+                report
+                    .warnings
+                    .iter()
+                    .map(move |text| format!("{replay}: {text}"))
+            })
+            .collect()
     }
 
     /// Whether another replay than `replay` said lately that it feeds `replica`.

@@ -177,6 +177,13 @@ fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     within("cell.name", &cell.name, NAME_BYTES_MAX)?;
     within("cell.address", &cell.address, ADDRESS_BYTES_MAX)?;
     within("cell.sentinel", &cell.sentinel, ADDRESS_BYTES_MAX)?;
+    for text in cell
+        .upstream
+        .iter()
+        .flat_map(|u| [&u.address, &u.network, &u.cell_host])
+    {
+        within("cell.upstream", text, ADDRESS_BYTES_MAX)?;
+    }
     within("cell.server", &cell.server, NAME_BYTES_MAX)?;
     within("cell.unfit", &cell.unfit, SENTENCE_BYTES_MAX)?;
     if cell.settings.len() > SETTINGS_MAX {

@@ -16,7 +16,7 @@ const OWNED_BY_ALL: &str = "name listen config check-config print-config help ve
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
     upstream upstream-tls upstream-password-file";
 const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir fold-dir redis-server replica-password-file \
-    from-archive into let-go until-tail";
+    listen-password-file from-archive into let-go until-tail";
 const OWNED_NODE: &str = "dir";
 const OWNED_ETCD: &str = "data-dir wal-dir config-file";
 

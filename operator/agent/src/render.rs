@@ -166,6 +166,7 @@ impl Renderer<'_> {
             ("redis-server", &host.programs[&Role::Server]),
         ]);
         own.extend(secret.as_deref().map(|file| ("replica-password-file", file)));
+        own.extend(secret.as_deref().map(|file| ("listen-password-file", file)));
         if !cell.replay.contains_key("redis-module") {
             own.extend(cell.server.modules().map(|path| ("redis-module", path)));
         }

@@ -155,6 +155,14 @@ impl Pod<'_> {
             flags.extend(self.server.modules().map(|path| ("redis-module", literal(path))));
         }
         let mut replay = self.program("replay", &self.config.resources.replay, flags, &cell.replay)?;
+        if let Some(variables) = replay["env"]
+            .as_array_mut()
+            .filter(|_| self.server.secret.is_some())
+        {
+            // An image of an earlier release ignores the variable, but would refuse the flag.
+            variables
+                .push(json!({ "name": "REDOUBT_REPLAY_LISTEN_PASSWORD_FILE", "value": password_file() }));
+        }
         if let Some(secret) = &self.config.replay_env_secret {
             replay["envFrom"] = json!([{ "secretRef": { "name": secret } }]);
         }

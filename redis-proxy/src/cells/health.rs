@@ -151,6 +151,7 @@ impl Health {
             .position
             .tail;
         match tail.get().saturating_sub(seen.offset.get()) {
+            lacks if lacks <= lag && !seen.has_caught_up => Err("its server is catching up".to_owned()),
             lacks if lacks <= lag => Ok(format!("lacks {lacks} bytes at most")),
             lacks => Err(format!("lacks {lacks} bytes, more than {lag}")),
         }

@@ -5,7 +5,7 @@ use super::whereabouts::Whereabouts;
 use crate::takeover::fitness::fitness_of;
 use crate::takeover::look::Look;
 use crate::takeover::server::Server;
-use redoubt_client::{Cell, Client, Writer, WriterError};
+use redoubt_client::{CatchUp, Cell, Client, Upstream, Writer, WriterError};
 use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, Offset, ReplId, RunId};
@@ -26,6 +26,8 @@ pub(crate) struct Seen {
     pub(crate) run_id: Option<RunId>,
     /// It is a replica whose link is up.
     pub(crate) is_fed: bool,
+    /// It is fed, and has reached the journal's tail since its link came up (H29).
+    pub(crate) has_caught_up: bool,
     /// What it holds.
     pub(crate) offset: Offset,
     /// Why it can't take over; empty if it can.
@@ -44,6 +46,8 @@ pub(crate) struct Reporter {
     pub(crate) sentinel: String,
     /// Where it answers stale reads.
     pub(crate) stale_reads: String,
+    /// How the proxy reaches the server.
+    pub(crate) upstream: Upstream,
     pub(crate) whereabouts: watch::Sender<Whereabouts>,
     pub(crate) waits: watch::Receiver<Waits>,
 }
@@ -104,6 +108,7 @@ impl Reporter {
         let mut settings = Vec::new();
         let mut logged = None;
         let mut stream = StreamCheck::default();
+        let mut catch_up = CatchUp::default();
         for round in 0_u32.. {
             let serves = {
                 let known = self.whereabouts.borrow();
@@ -116,7 +121,8 @@ impl Reporter {
             if is_due && looked.is_ok() {
                 settings = self.server.settings().await;
             }
-            let (now, server) = match looked {
+            let is_master = serves && looked.as_ref().is_ok_and(Look::is_master);
+            let (mut now, server) = match looked {
                 Ok(look) => {
                     let last = self.whereabouts.borrow().writer().cloned();
                     let unfit = if serves {
@@ -130,6 +136,7 @@ impl Reporter {
                         at: Some(self.env.now()),
                         run_id: Some(look.server.run_id),
                         is_fed: !look.is_master() && look.replication.link_up,
+                        has_caught_up: false,
                         offset: look.replication.offset,
                         unfit,
                     };
@@ -146,6 +153,11 @@ impl Reporter {
                     )
                 }
             };
+            let before = seen.borrow().clone();
+            if !before.is_fed || before.run_id != now.run_id || before.offset > now.offset {
+                catch_up = CatchUp::default();
+            }
+            now.has_caught_up = now.is_fed && catch_up.check(&self.client, now.offset, EVERY).await;
             let cell = Cell {
                 name: self.name.clone(),
                 holder: self.me,
@@ -155,7 +167,15 @@ impl Reporter {
                 server,
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
-                stale_reads: self.stale_reads.clone(),
+                // The Sentinel ports offer this address to readers.
+                stale_reads: match now.is_fed && !now.has_caught_up {
+                    true => String::new(),
+                    false => self.stale_reads.clone(),
+                },
+                upstream: (is_master || now.is_fed).then(|| Upstream {
+                    is_master,
+                    ..self.upstream.clone()
+                }),
             };
             seen.send_replace(now);
             let reported = self.client.report_cell(&cell, RPC_DEADLINE).await;

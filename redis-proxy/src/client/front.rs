@@ -6,7 +6,7 @@ use crate::config::Config;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Listener, Listeners, Prepare, Prepared};
-use redoubt_security::Caller;
+use redoubt_security::{PortRoles, Role};
 use redoubt_types::JournalName;
 use std::io;
 
@@ -31,8 +31,14 @@ pub async fn listen(
     for (at, tls) in plain.into_iter().chain(secure) {
         let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
+        let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role);
+        let roles = roles.map_err(|e| (at.clone(), e))?;
         all.push(
-            match prepare(config.proxy_protocol, tls.cloned(), config.journal.clone()) {
+            match prepare(
+                config.proxy_protocol,
+                tls.map(|tls| (tls.clone(), roles)),
+                config.journal.clone(),
+            ) {
                 Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
                 None => listener,
             },
@@ -51,7 +57,7 @@ pub async fn listen(
 }
 
 /// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
-fn prepare(header: bool, tls: Option<TlsServer>, journal: JournalName) -> Option<Prepare> {
+fn prepare(header: bool, tls: Option<(TlsServer, PortRoles)>, journal: JournalName) -> Option<Prepare> {
     if !header && tls.is_none() {
         return None;
     }
@@ -62,9 +68,10 @@ fn prepare(header: bool, tls: Option<TlsServer>, journal: JournalName) -> Option
                 peer = client.to_string();
             }
             let conn = match tls {
-                Some(tls) => {
+                Some((tls, roles)) => {
                     let (conn, shown) = tls.accept_known(conn).await?;
-                    Caller::check_limit(shown.as_deref(), journal.as_str())?;
+                    // A client of this port can write.
+                    roles.check(shown.as_deref(), Role::Writer, journal.as_str())?;
                     conn
                 }
                 None => conn,

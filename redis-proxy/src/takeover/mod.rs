@@ -31,6 +31,7 @@ use crate::session::{EndReason, Session};
 use crate::upstream::{DEFAULT_USER, Upstream, fence, scripts, still};
 use perform::Performer;
 use redoubt_client::{AppendStart, Client, Grant};
+use redoubt_env::net::host_of;
 use redoubt_env::{Env, Task};
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::{Epoch, HolderId};
@@ -141,6 +142,13 @@ impl Cell {
             address: self.reached_at.clone().unwrap_or_default(),
             sentinel: self.config.sentinel_at(),
             stale_reads: self.config.stale_reads_at(),
+            upstream: redoubt_client::Upstream {
+                address: self.config.upstream.clone(),
+                is_tls: self.config.upstream_tls,
+                network: redoubt_client::own_network(&self.env),
+                cell_host: host_of(self.reached_at.as_deref().unwrap_or_default()).to_owned(),
+                is_master: false,
+            },
             whereabouts: self.whereabouts.clone(),
             waits: waits.clone(),
         };

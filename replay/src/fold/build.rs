@@ -1,16 +1,15 @@
 //! One fold, from the turn to the commit.
 
-use super::live::{self, Live, LiveError};
-use crate::config::{COMMIT_DEADLINE, FOLD_CONFIRM_DEADLINE, FoldConfig, LIVE_REPLICA_WAIT};
+use super::candidates::Candidate;
+use super::live::{Live, LiveError};
+use crate::config::{COMMIT_DEADLINE, FOLD_CONFIRM_DEADLINE, FoldConfig};
 use crate::master::Shared;
 use crate::scratch::{Content, Scratch, ScratchError, clear_litter, difference, uncertain};
 use crate::source::{Standpoint, walk};
-use redoubt_client::{ClientError, Description, NoMajority, WriterError};
-use redoubt_env::net::tls::TlsNet;
+use redoubt_client::{ClientError, NoMajority, WriterError};
 use redoubt_env::planted;
 use redoubt_rdb::Summary;
 use redoubt_types::{Base, BaseName, Offset, ReplId};
-use std::sync::Arc;
 
 /// Why there is no new base. The old one, and every editlog, are as they were.
 #[derive(Debug, thiserror::Error)]
@@ -23,32 +22,35 @@ pub(super) enum FoldError {
     Unfit(String),
     #[error("TLS towards replicas can't be used: {0}")]
     Tls(std::io::Error),
-    #[error("no live replica to compare a base with")]
+    #[error("no live replica to compare a base with, and no master that this replay can reach")]
     NoReplica,
-    #[error("replica {address} can't be compared with: {source}")]
-    Live { address: String, source: LiveError },
-    #[error("replica {address} is at {at} of {replid}, which is not of the journal's lineage")]
+    #[error("{server} can't be compared with: {source}")]
+    Live { server: String, source: LiveError },
+    #[error("{0} requires a password, and gets it only after it has sent it: set its masterauth")]
+    Untrusted(String),
+    #[error("{0} requires TLS: set the replay's --tls-client-ca")]
+    NeedsTls(String),
+    #[error("{server} is at {at} of {replid}, which is not of the journal's lineage, or not committed")]
     Lineage {
-        address: String,
+        server: String,
         at: Offset,
         replid: ReplId,
     },
-    #[error("replica {address} stands at {at}, no further than the base")]
-    NothingNew { address: String, at: Offset },
-    #[error(
-        "replica {address} differs from the journal at {at}: {what}; it is sent away and gets a full sync"
-    )]
+    #[error("{server} stands at {at}, no further than the base")]
+    NothingNew { server: String, at: Offset },
+    #[error("{server} differs from the journal at {at}: {what}; {outcome}")]
     Differs {
-        address: String,
+        server: String,
         at: Offset,
         what: String,
+        outcome: &'static str,
     },
     #[error(
-        "replica {address} ({theirs}) differs from a scratch server ({ours}) at {at}: {what}; they are different servers, so \
+        "{server} ({theirs}) differs from a scratch server ({ours}) at {at}: {what}; they are different servers, so \
          nobody is blamed"
     )]
     Unlike {
-        address: String,
+        server: String,
         at: Offset,
         what: String,
         ours: String,
@@ -79,7 +81,7 @@ impl Fold<'_> {
         self.say("starting a scratch server");
         let journal = shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
         let mut scratch = Scratch::start(&shared.env, &config.scratch, &journal).await?;
-        let live = self.live(&journal, scratch.announced()).await?;
+        let (server, live) = self.live(&journal, scratch.announced()).await?;
         let from = Standpoint::of(journal.base.as_ref());
         let here = walk(&shared.env, &shared.client, from, live.at);
         let made = scratch.make(&shared.client, journal.base.clone(), live.at, here, self.progress);
@@ -87,13 +89,12 @@ impl Fold<'_> {
         if !readable(&content.summary, &live.content.summary) {
             let of = |s: &Summary| format!("{} {}", s.magic, s.version);
             return Err(FoldError::Unfit(format!(
-                "it writes RDBs of version {}, and replica {} one of {}, so it may not read them",
+                "it writes RDBs of version {}, and {server} one of {}, so it may not read them",
                 of(&content.summary),
-                live.address,
                 of(&live.content.summary)
             )));
         }
-        self.compare(&content, &live)?;
+        self.compare(&server, &content, &live)?;
         let base = manifest(&content, &live, &here);
         let previous = journal.base.as_ref().map(|b| b.name);
         let rate = config.bytes_per_second_max;
@@ -106,95 +107,12 @@ impl Fold<'_> {
         Ok(base)
     }
 
-    fn say(&self, text: &str) {
+    pub(super) fn say(&self, text: &str) {
         (self.progress)(text.to_owned());
     }
 
-    /// What a live replica holds, the furthest one that answers.
-    async fn live(&self, journal: &Description, version: Option<String>) -> Result<Live, FoldError> {
-        let shared = self.shared;
-        let candidates = self.wait_for_candidates().await;
-        let env = match self.config.tls.clone() {
-            None => shared.env.clone(),
-            Some(files) => {
-                let (net, own) = (shared.env.net().clone(), shared.env.files().clone());
-                let net = TlsNet::new(net, own, files, None).map_err(FoldError::Tls)?;
-                shared.env.clone().with_net(Arc::new(net))
-            }
-        };
-        let mut last = FoldError::NoReplica;
-        for address in candidates {
-            self.say(&format!("reading what replica {address} holds"));
-            let auth = self.config.auth.clone();
-            match live::read(&env, &address, auth, version.clone()).await {
-                Ok(live) => return self.placed(journal, live).await,
-                Err(source) => {
-                    tracing::warn!(address, "a replica can't be compared with: {source}");
-                    last = FoldError::Live { address, source };
-                }
-            }
-        }
-        Err(last)
-    }
-
-    /// A replica that has just loaded its base counts only after its first acknowledgement, and after its replay's next report.
-    async fn wait_for_candidates(&self) -> Vec<String> {
-        let env = &self.shared.env;
-        let until = env.now().plus(LIVE_REPLICA_WAIT);
-        loop {
-            let candidates = self.candidates().await;
-            if !candidates.is_empty() || env.now() >= until {
-                return candidates;
-            }
-            self.say("waiting for a live replica");
-            env.sleep(LIVE_REPLICA_WAIT / 16).await;
-        }
-    }
-
-    /// Replicas that follow: this replay's own, else those that others feed.
-    async fn candidates(&self) -> Vec<String> {
-        let own = self.shared.registry().followers();
-        if !own.is_empty() {
-            return own;
-        }
-        let nodes = self.shared.client.status().await;
-        let reports = nodes.into_iter().filter_map(|(_, status)| status.ok());
-        let mut others: Vec<String> = reports
-            .flat_map(|status| status.replicas)
-            .filter(|(_, report, _)| report.state == "online")
-            .map(|(_, report, _)| report.address)
-            .collect();
-        others.sort();
-        others.dedup();
-        others
-    }
-
-    /// Whether what the replica holds is of the journal, further than the base, and committed. A replica that was promoted meanwhile
-    /// may have written what never will be: the scratch server is fed from what is committed only, and would wait for ever.
-    async fn placed(&self, journal: &Description, live: Live) -> Result<Live, FoldError> {
-        let now = self.shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
-        let end = now.lineage.end_of(&live.replid, now.position.tail);
-        let Live {
-            address, at, replid, ..
-        } = &live;
-        if end.is_none_or(|end| *at > end) {
-            return Err(FoldError::Lineage {
-                address: address.clone(),
-                at: *at,
-                replid: *replid,
-            });
-        }
-        if journal.base.as_ref().is_some_and(|base| *at <= base.at()) || *at == Offset::ZERO {
-            return Err(FoldError::NothingNew {
-                address: address.clone(),
-                at: *at,
-            });
-        }
-        Ok(live)
-    }
-
-    /// Whether the scratch server and the live replica hold the same.
-    fn compare(&self, content: &Content, live: &Live) -> Result<(), FoldError> {
+    /// Whether the scratch server and the live server hold the same.
+    fn compare(&self, server: &Candidate, content: &Content, live: &Live) -> Result<(), FoldError> {
         // Two readings of one RDB: a base that the editlogs did not lead to would pass (H19).
         let theirs = if planted::on("h19_compared_with_itself") {
             content
@@ -203,24 +121,35 @@ impl Fold<'_> {
         };
         let Some(what) = difference(content, theirs) else {
             if let Some(what) = uncertain(&content.summary, &theirs.summary) {
-                tracing::warn!(replica = live.address, "{what}");
+                tracing::warn!(%server, "{what}");
             }
             return Ok(());
         };
-        let (address, at) = (live.address.clone(), live.at);
+        let (link, server, at) = (server.link.as_ref(), server.to_string(), live.at);
         let name = |s: &Summary| s.server.clone().unwrap_or_else(|| "an unknown server".to_owned());
         let (ours, theirs) = (name(&content.summary), name(&theirs.summary));
         if ours != theirs {
             return Err(FoldError::Unlike {
-                address,
+                server,
                 at,
                 what,
                 ours,
                 theirs,
             });
         }
-        self.shared.differs(&address);
-        Err(FoldError::Differs { address, at, what })
+        let outcome = match link {
+            Some(address) => {
+                self.shared.differs(address);
+                "it is sent away and gets a full sync"
+            }
+            None => "it keeps its data, and the journal keeps its base",
+        };
+        Err(FoldError::Differs {
+            server,
+            at,
+            what,
+            outcome,
+        })
     }
 }
 

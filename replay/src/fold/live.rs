@@ -1,7 +1,9 @@
-//! What a live replica holds, and at which offset: its RDB, asked for as a replica of it would.
+//! What a live server holds, and at which offset: its RDB, asked for as a replica of it would.
 //!
 //! A stock replica passes its master's stream on, so the offset that it names with its RDB is the journal's. It goes on serving
 //! meanwhile; it forks once. Nothing of what it sends is kept but what the RDB says.
+//!
+//! The request is `rdb-only` and acknowledges nothing. So a master never counts it for `WAIT` or `min-replicas-to-write`.
 
 use crate::config::{LIVE_ANSWER_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
 use crate::scratch::Content;
@@ -17,8 +19,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// What a live replica holds.
 #[derive(Clone, Debug)]
 pub(super) struct Live {
-    /// Its `host:port`.
-    pub(super) address: String,
     /// The replid that it names.
     pub(super) replid: ReplId,
     /// Everything before it is in the RDB, and nothing else.
@@ -70,12 +70,7 @@ pub(super) async fn read(
     };
     let (replid, at) = link.ask(auth, version).await?;
     let content = link.rdb().await?;
-    Ok(Live {
-        address: address.to_owned(),
-        replid,
-        at,
-        content,
-    })
+    Ok(Live { replid, at, content })
 }
 
 impl Link {

@@ -1,6 +1,7 @@
 //! When a fold is this replay's to do: it tells the journal's leader every second that it could, or how far it is.
 
 use super::build::Fold;
+use super::choose::servers;
 use crate::config::{FOLD_DOUBT_EVERY, FoldConfig};
 use crate::master::Shared;
 use crate::scratch::{Program, clear_litter, version_of};
@@ -95,10 +96,8 @@ pub(crate) async fn take_turns(shared: Arc<Shared>, name: String, config: FoldCo
                 None => FoldReport::Idle,
             },
         };
-        let (load, differing) = {
-            let registry = shared.registry();
-            (registry.reports().len() as u32, registry.elsewhere())
-        };
+        let load = servers(&shared).load();
+        let differing = shared.registry().elsewhere();
         let offered = shared
             .client
             .offer_fold(&name, holder, load, &report, &differing, RPC_DEADLINE)

@@ -3,6 +3,7 @@
 //! Promises that a base's last byte is sent only once all of it was as its checksum says (H16): what is cut or damaged never looks whole
 //! to a replica, which throws it away and asks again. Holds a few chunks, whatever the base's size.
 
+use super::budget::Share;
 use super::link::LinkError;
 use crate::config::{BASE_BEGIN_DEADLINE, BASE_CHUNK_DEADLINE, REPLICA_SILENCE_MAX};
 use bytes::Bytes;
@@ -87,6 +88,7 @@ impl FullSync {
     pub(super) async fn send(
         self,
         env: &Env,
+        share: &Share<'_>,
         writer: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), LinkError> {
         let FullSync { bytes, first, reader } = self;
@@ -95,11 +97,11 @@ impl FullSync {
         if let Some(mut reader) = reader {
             // The reader tells behind the last chunk whether they were right, all of them.
             while let Some(next) = reader.next().await.map_err(LinkError::Base)? {
-                write(env, writer, &chunk).await?;
+                share.write(env, write(env, writer, &chunk)).await?;
                 chunk = next;
             }
         }
-        write(env, writer, &chunk).await
+        share.write(env, write(env, writer, &chunk)).await
     }
 }
 

@@ -5,21 +5,23 @@
 //! Buffers one entry and [`LINK_BUFFER_BYTES`]; what the replica does not take is not read from the journal. What may be sent is
 //! decided by [`LinkPlan`].
 
+use super::budget::Share;
 use super::full_sync::{FullSync, readable};
 use super::registry::address;
 use super::serve::Shared;
 use crate::config::{
-    CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES, REPLICA_SILENCE_MAX,
+    CATCH_UP_POLL_EVERY, CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES,
+    REPLICA_SILENCE_MAX,
 };
 use crate::source::{LinkPlan, PlanError, Verdict, confirmed};
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
-use redoubt_client::{ClientError, Description, TailError, TailEvent};
+use redoubt_client::{CatchUp, Client, ClientError, Description, TailError, TailEvent};
 use redoubt_env::net::Conn;
 use redoubt_resp::psync::{
     HandshakeError, MasterHandshake, PsyncAnswer, PsyncAsk, PsyncRequest, ReplicaAcks, answer,
 };
-use redoubt_types::limits::HANDSHAKE_REQUEST_BYTES_MAX;
+use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
 use redoubt_types::{Lineage, LineageStep, Offset};
 use std::future::{Future, pending};
 use std::io;
@@ -51,6 +53,8 @@ pub(super) enum LinkError {
     Plan(#[from] PlanError),
     #[error("the replica holds something else than the journal says: it gets nothing but a base")]
     Differs,
+    #[error("the replica reads nothing, and another one needs the link's memory")]
+    Stalled,
 }
 
 /// A replica that asked, registered as long as this lives: also when the link's task is dropped.
@@ -70,6 +74,14 @@ impl Replica {
             id,
             address,
             takes_base: AtomicBool::new(false),
+        }
+    }
+
+    /// The journal's client, with the buffers that `share` allows.
+    fn client(&self, share: &Share<'_>) -> Client {
+        match share.is_large {
+            true => self.shared.client.clone(),
+            false => self.shared.client.with_small_buffers(),
         }
     }
 
@@ -114,7 +126,7 @@ async fn link(
         .env
         .timeout(HANDSHAKE_DEADLINE, handshake(&mut conn, &mut input))
         .await;
-    let asked = match asked.map_err(|_| LinkError::Slow)? {
+    let (asked, handshake) = match asked.map_err(|_| LinkError::Slow)? {
         Err(error @ LinkError::Handshake(_)) => {
             // It was told why; closing with unread bytes could take that from it.
             conn.shutdown().await?;
@@ -123,15 +135,36 @@ async fn link(
         }
         asked => asked?,
     };
+    if shared
+        .password
+        .as_ref()
+        .is_some_and(|password| !password.admits(&shared.env, &handshake))
+    {
+        return refuse(
+            &mut conn,
+            "the replay's password is missing or wrong: set masterauth",
+        )
+        .await;
+    }
     let replica = Replica::new(shared, id, address(peer, asked.ip.as_deref(), asked.port));
+    if shared
+        .login
+        .as_ref()
+        .is_some_and(|login| handshake.has_shown(&login.password))
+    {
+        shared.registry().showed_password(&replica.address, id);
+    }
     let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
     let description = keep_waiting(shared, &mut conn, &mut input, quorum).await?;
-    let (plan, full) = give_answer(&replica, &asked, description, &mut conn, &mut input).await?;
-    stream(&replica, plan, full, conn, input).await
+    let (plan, full, share) = give_answer(&replica, &asked, description, &mut conn, &mut input).await?;
+    stream(&replica, &share, plan, full, conn, input).await
 }
 
 /// Answers requests up to PSYNC.
-async fn handshake(conn: &mut Box<dyn Conn>, input: &mut BytesMut) -> Result<PsyncRequest, LinkError> {
+async fn handshake(
+    conn: &mut Box<dyn Conn>,
+    input: &mut BytesMut,
+) -> Result<(PsyncRequest, MasterHandshake), LinkError> {
     let (mut handshake, mut out) = (MasterHandshake::new(), BytesMut::new());
     loop {
         let asked = handshake.feed(input, &mut out);
@@ -143,7 +176,7 @@ async fn handshake(conn: &mut Box<dyn Conn>, input: &mut BytesMut) -> Result<Psy
         conn.write_all(&out).await?;
         out.clear();
         if let Some(asked) = asked? {
-            return Ok(asked);
+            return Ok((asked, handshake));
         }
         read_more(conn, input).await?;
     }
@@ -180,13 +213,13 @@ async fn keep_waiting<T>(
 }
 
 /// Answers the PSYNC. Nothing but the base, if it is a full sync, and the stream may be written from here on.
-async fn give_answer(
-    replica: &Replica,
+async fn give_answer<'a>(
+    replica: &'a Replica,
     asked: &PsyncRequest,
     description: Description,
     conn: &mut Box<dyn Conn>,
     input: &mut BytesMut,
-) -> Result<(LinkPlan, Option<FullSync>), LinkError> {
+) -> Result<(LinkPlan, Option<FullSync>, Share<'a>), LinkError> {
     let shared = &replica.shared;
     if !asked.psync2 {
         // It could not be told the newest replid, which every answer must name (H15).
@@ -214,6 +247,10 @@ async fn give_answer(
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = if shared.span.is_some() { base_at } else { beginning };
     let given = answer(&lineage, position.tail, beginning, base_at, &ask);
+    let sends_base = base.is_some() && matches!(given, PsyncAnswer::FullResync { .. });
+    let Some(share) = shared.budget.reserve(replica.id, sends_base, shared.env.now()) else {
+        return refuse(conn, "the replay has no memory for another replica").await;
+    };
     let (from, full) = match given {
         PsyncAnswer::Continue { from, .. } => (from, None),
         PsyncAnswer::FullResync { at, .. } if at < beginning => {
@@ -229,7 +266,8 @@ async fn give_answer(
                 shared.registry().troubled(why.clone());
                 return refuse(conn, &why).await;
             }
-            let begun = FullSync::begin(&shared.env, &shared.client, base);
+            let client = replica.client(&share);
+            let begun = FullSync::begin(&shared.env, &client, base);
             match keep_waiting(shared, conn, input, begun).await? {
                 Ok(full) => (at, Some(full)),
                 Err(e) => {
@@ -264,6 +302,7 @@ async fn give_answer(
     Ok((
         LinkPlan::new(lineage, from, shared.span.as_ref().map(|span| span.end)),
         full,
+        share,
     ))
 }
 
@@ -293,6 +332,7 @@ async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str) -> Result<T, LinkError> 
 /// last byte.
 async fn stream(
     replica: &Replica,
+    share: &Share<'_>,
     plan: LinkPlan,
     full: Option<FullSync>,
     conn: Box<dyn Conn>,
@@ -301,11 +341,12 @@ async fn stream(
     let (mut reader, mut writer) = split(conn);
     let given = async {
         if let Some(full) = full {
-            full.send(&replica.shared.env, &mut writer).await?;
+            full.send(&replica.shared.env, share, &mut writer).await?;
+            share.base_sent();
             replica.takes_base.store(false, Ordering::Relaxed);
         }
         let mut buffered = BufWriter::with_capacity(LINK_BUFFER_BYTES, &mut writer);
-        let fed = feed(replica, plan, &mut buffered).await;
+        let fed = feed(replica, share, plan, &mut buffered).await;
         if fed.is_err() {
             // The buffered bytes are verified, so the replica may have them. It must not hide or hold back the error.
             let _unsent = replica.shared.env.timeout(CLOSE_DEADLINE, buffered.flush()).await;
@@ -321,6 +362,8 @@ async fn stream(
         biased;
         gone = acknowledgements(replica, &mut reader, input) => return gone.map(|never| match never {}),
         () = expelled(replica) => return Err(LinkError::Differs),
+        () = share.replaced() => return Err(LinkError::Stalled),
+        never = mark_online(replica) => match never {},
         fed = given => fed?,
     };
     // Half of the close first: with unread acknowledgements, closing at once would reset the connection and
@@ -328,6 +371,23 @@ async fn stream(
     writer.shutdown().await?;
     drain(&replica.shared, &mut reader).await;
     Ok(next)
+}
+
+/// Marks the replica as online once it has caught up with the tail (H29). Never ends.
+async fn mark_online(replica: &Replica) -> std::convert::Infallible {
+    let (shared, mut catch_up) = (&replica.shared, CatchUp::default());
+    // A span has its own end, and no readers.
+    while shared.span.is_none() {
+        let held = shared.registry().held(&replica.address, replica.id);
+        if let Some(held) = held
+            && catch_up.check(&shared.client, held, RPC_DEADLINE).await
+        {
+            shared.registry().caught_up(&replica.address, replica.id);
+            break;
+        }
+        shared.env.sleep(CATCH_UP_POLL_EVERY).await;
+    }
+    pending().await
 }
 
 /// Waits until the link is to be closed because the replica differs.
@@ -355,19 +415,21 @@ async fn drain(shared: &Shared, reader: &mut (impl AsyncRead + Unpin)) {
 /// It flushes `writer` before it waits for the journal, so only entries that are ready together share a write.
 async fn feed(
     replica: &Replica,
+    share: &Share<'_>,
     mut plan: LinkPlan,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Option<LineageStep>, LinkError> {
     if plan.verdict()? == Verdict::Rest {
         return Ok(None);
     }
-    let mut tailer = replica.shared.client.tail(plan.position(), true);
+    let env = &replica.shared.env;
+    let mut tailer = replica.client(share).tail(plan.position(), true);
     let mut steps_known = 0;
     loop {
         let event = match tailer.next().now_or_never() {
             Some(event) => event?,
             None => {
-                writer.flush().await?;
+                share.write(env, writer.flush()).await?;
                 tailer.next().await?
             }
         };
@@ -386,7 +448,7 @@ async fn feed(
                     let bytes = plan.entry(entry.start, entry.bytes, entry.replid)?;
                     // Told before it is written, or an acknowledgement could overtake it.
                     replica.sent(plan.position());
-                    writer.write_all(&bytes).await?;
+                    share.write(env, writer.write_all(&bytes)).await?;
                     plan.verdict()?
                 }
                 TailEvent::Lineage(step) => plan.step(&step)?,

@@ -1,11 +1,14 @@
 //! The replicas' side: a stock server's master, over PSYNC.
 
+mod budget;
 mod full_sync;
 mod link;
+mod password;
 mod ports;
 mod registry;
 mod serve;
 
 pub(crate) use ports::listen_on;
+pub(crate) use registry::Follower;
 pub use serve::Replay;
 pub(crate) use serve::{Shared, Span, accept};

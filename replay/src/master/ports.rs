@@ -1,12 +1,12 @@
 //! The ports that replicas connect to. Each has its own limits, so strangers at the plain port can't fill the TLS port.
 
-use crate::config::CONNECTIONS_MAX;
+use crate::config::{CONNECTIONS_MAX, Config};
 use crate::error::Error;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ServerFiles, TlsServer};
 use redoubt_env::net::{Listener, Prepare, Prepared, host_of, is_loopback};
-use redoubt_security::Caller;
 use redoubt_security::limits::{LOBBY_MAX, Limited, Lobby, PortOptions, Protocol};
+use redoubt_security::{PortRoles, Role};
 use redoubt_types::JournalName;
 use std::sync::Arc;
 
@@ -24,12 +24,10 @@ pub(super) async fn listen_with_tls(
     env: &Env,
     address: &str,
     files: ServerFiles,
+    roles: PortRoles,
     journal: JournalName,
     ports: &PortOptions,
 ) -> Result<Box<dyn Listener>, Error> {
-    if files.client_ca.is_none() {
-        warn_if_exposed(address);
-    }
     let server = TlsServer::new(Arc::clone(env.files()), files).map_err(Error::Tls)?;
     let reloaded = server.clone();
     ports
@@ -38,11 +36,11 @@ pub(super) async fn listen_with_tls(
     let lobby = Lobby::new(env, LOBBY_MAX);
     let prepare: Prepare = Box::new(move |conn, peer| {
         let (ticket, mut eviction) = lobby.enter(&peer);
-        let (accepting, journal) = (server.accept_known(conn), journal.clone());
+        let (accepting, roles, journal) = (server.accept_known(conn), roles.clone(), journal.clone());
         Box::pin(async move {
             let _ticket = ticket;
             let (conn, shown) = eviction.race(accepting).await??;
-            Caller::check_limit(shown.as_deref(), journal.as_str())?;
+            roles.check(shown.as_deref(), Role::Reader, journal.as_str())?;
             Ok((conn, peer))
         })
     });
@@ -55,14 +53,29 @@ pub(super) async fn listen_with_tls(
     ))
 }
 
-/// Warns if other hosts can reach a port that requires no client certificate.
-pub(super) fn warn_if_exposed(address: &str) {
-    if !is_loopback(host_of(address)) {
-        tracing::warn!(
-            address,
-            "anyone who can reach this address can read all data: use loopback, or only --tls-listen with --tls-client-ca"
-        );
-    }
+/// A port's setting, and why the port is unsafe, if it is.
+pub(crate) type Exposure = (&'static str, Option<String>);
+
+/// Finds the ports that give the data to strangers.
+pub(super) fn exposures(config: &Config) -> Vec<Exposure> {
+    let servers_have_password = config.fold.as_ref().is_some_and(|fold| fold.auth.is_some());
+    let warning = |address: &str| {
+        let who = match is_loopback(host_of(address)) {
+            _ if config.access.password_file.is_some() => return None,
+            false => "anyone who can reach this address",
+            true if servers_have_password => "every user of this host",
+            true => return None,
+        };
+        Some(format!(
+            "{who} can read all data: {address} requires no password (--listen-password-file)"
+        ))
+    };
+    let plain = Some(&config.listen).filter(|address| *address != "none");
+    let tls = config.tls.as_ref().filter(|(_, files)| files.client_ca.is_none());
+    vec![
+        ("listen", plain.and_then(|address| warning(address))),
+        ("tls-listen", tls.and_then(|(address, _)| warning(address))),
+    ]
 }
 
 async fn bind(env: &Env, address: &str) -> Result<Box<dyn Listener>, Error> {

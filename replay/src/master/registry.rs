@@ -25,13 +25,15 @@ pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String
 }
 
 /// Where a link stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
     /// It asked, and the answer waits for a quorum-confirmed tail.
     Waiting,
     /// It was sent a base and has not acknowledged anything yet.
     Sync,
-    /// It follows.
+    /// It has loaded its base, and applies older history.
+    CatchingUp,
+    /// It has reached the tail, and follows.
     Online,
 }
 
@@ -39,7 +41,7 @@ impl LinkState {
     fn name(self) -> &'static str {
         match self {
             LinkState::Waiting => "waiting",
-            LinkState::Sync => "sync",
+            LinkState::Sync | LinkState::CatchingUp => "sync",
             LinkState::Online => "online",
         }
     }
@@ -55,6 +57,18 @@ struct Link {
     sent: Offset,
     /// `None` until the PSYNC is answered.
     replid: Option<ReplId>,
+    showed_password: bool,
+}
+
+/// A replica that has loaded its base.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Follower {
+    /// The address that it announced. Nothing proves that it listens there.
+    pub(crate) address: String,
+    /// It has caught up with the tail.
+    pub(crate) is_online: bool,
+    /// It has sent the password with which the replay logs in to servers.
+    pub(crate) showed_password: bool,
 }
 
 /// All replicas of this replay.
@@ -84,6 +98,7 @@ impl Registry {
             acked: Offset::ZERO,
             sent: Offset::ZERO,
             replid: None,
+            showed_password: false,
         };
         self.links.insert(address.to_owned(), link);
     }
@@ -103,13 +118,37 @@ impl Registry {
             link.sent = from;
             // A replica that continues holds everything before `from`: it said so by asking.
             link.acked = from;
-            link.state = if full { LinkState::Sync } else { LinkState::Online };
+            link.state = if full {
+                LinkState::Sync
+            } else {
+                LinkState::CatchingUp
+            };
         }
         self.newest = Some(replid);
         if full {
             self.count_full_sync(address);
         }
         self.full_syncs(address)
+    }
+
+    /// Connection `id` has sent the password with which the replay logs in to servers.
+    pub(crate) fn showed_password(&mut self, address: &str, id: u64) {
+        if let Some(link) = self.link(address, id) {
+            link.showed_password = true;
+        }
+    }
+
+    /// The offset that the replica of connection `id` has acknowledged, once it has loaded its base.
+    pub(crate) fn held(&mut self, address: &str, id: u64) -> Option<Offset> {
+        let link = self.link(address, id)?;
+        (link.state >= LinkState::CatchingUp).then_some(link.acked)
+    }
+
+    /// The replica of connection `id` has reached the tail.
+    pub(crate) fn caught_up(&mut self, address: &str, id: u64) {
+        if let Some(link) = self.link(address, id) {
+            link.state = LinkState::Online;
+        }
     }
 
     /// Connection `id` was sent everything before `sent`.
@@ -125,7 +164,7 @@ impl Registry {
             link.acked = acked;
             if link.state == LinkState::Sync {
                 // It has loaded its base: what it held before is gone.
-                link.state = LinkState::Online;
+                link.state = LinkState::CatchingUp;
                 self.differing.remove(address);
             }
         }
@@ -170,12 +209,20 @@ impl Registry {
         self.differing.iter().take(DIFFERING_TOLD_MAX).cloned().collect()
     }
 
-    /// Replicas that follow, the furthest one first.
-    pub(crate) fn followers(&self) -> Vec<String> {
-        let online = self.links.iter().filter(|(_, l)| l.state == LinkState::Online);
-        let mut online: Vec<_> = online.map(|(address, l)| (l.acked, address.clone())).collect();
-        online.sort_by(|a, b| b.cmp(a));
-        online.into_iter().map(|(_, address)| address).collect()
+    /// Replicas that have loaded their base, the furthest one first.
+    pub(crate) fn followers(&self) -> Vec<Follower> {
+        let mut loaded: Vec<_> = self
+            .links
+            .iter()
+            .filter(|(_, l)| l.state >= LinkState::CatchingUp)
+            .collect();
+        loaded.sort_by_key(|(_, link)| std::cmp::Reverse(link.acked));
+        let follower = |(address, link): (&String, &Link)| Follower {
+            address: address.clone(),
+            is_online: link.state == LinkState::Online,
+            showed_password: link.showed_password,
+        };
+        loaded.into_iter().map(follower).collect()
     }
 
     /// Connection `id` is gone.
@@ -264,6 +311,10 @@ mod tests {
         ReplId::from_random([7; 20])
     }
 
+    fn followers(registry: &Registry) -> Vec<String> {
+        registry.followers().into_iter().map(|f| f.address).collect()
+    }
+
     #[test]
     fn an_address_is_shown_once_as_its_newest_link_has_it() {
         let mut r = Registry::default();
@@ -276,6 +327,7 @@ mod tests {
         // The replica comes back before its old connection is known to be gone.
         r.waiting("h:1", 2);
         assert_eq!(r.answered("h:1", 2, replid(), Offset::new(9), false), 1);
+        r.caught_up("h:1", 2);
         r.gone("h:1", 1);
         r.acked("h:1", 1, Offset::new(8));
         let reports = r.reports();
@@ -297,7 +349,7 @@ mod tests {
             r.answered(address, id, replid(), Offset::ZERO, false);
         }
         r.acked("h:2", 2, Offset::new(9));
-        assert_eq!(r.followers(), ["h:2", "h:1"], "the furthest first");
+        assert_eq!(followers(&r), ["h:2", "h:1"], "the furthest first");
         r.differs("h:1");
         assert!(r.is_differing("h:1") && r.is_expelled(1) && !r.is_expelled(2));
         r.gone("h:1", 1);
@@ -305,7 +357,7 @@ mod tests {
         assert!(!r.is_expelled(3), "the link over which it gets its base");
         r.answered("h:1", 3, replid(), Offset::ZERO, true);
         assert_eq!(r.differing(), ["h:1"], "it has not loaded it yet");
-        assert_eq!(r.followers(), ["h:2"]);
+        assert_eq!(followers(&r), ["h:2"]);
         r.acked("h:1", 3, Offset::new(1));
         assert!(!r.is_differing("h:1"));
     }

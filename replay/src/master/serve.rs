@@ -2,20 +2,22 @@
 //!
 //! Promises that no connection can end another one or the program, and that their number is bounded.
 
+use super::budget::Budget;
 use super::link;
-use super::ports::{listen_on, listen_with_tls, warn_if_exposed};
+use super::password::PortPassword;
+use super::ports::{Exposure, exposures, listen_on, listen_with_tls};
 use super::registry::Registry;
-use crate::config::{ACCEPT_PAUSE, Config, FoldConfig, REPORT_EVERY};
+use crate::config::{ACCEPT_PAUSE, Config, FoldConfig, REPORT_EVERY, UPSTREAMS_AGE_MAX};
 use crate::error::Error;
 use crate::fold::{FoldTally, take_turns};
 use crate::metrics;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::{Client, ClientConfig, Upstream, own_network};
 use redoubt_env::net::{Conn, Listener, Listeners};
 use redoubt_env::{Env, ServiceState, Task};
-use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{Base, Offset};
+use redoubt_resp::psync::Auth;
+use redoubt_types::{Base, BootTime, Offset};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
@@ -37,6 +39,16 @@ pub(crate) struct Shared {
     pub(crate) endpoints: Vec<String>,
     /// What links are fed, and no more; `None` in a replay that goes on for ever.
     pub(crate) span: Option<Span>,
+    /// Identifies this machine and network namespace.
+    pub(crate) network: String,
+    /// Which ports are unsafe.
+    pub(crate) exposures: Vec<Exposure>,
+    /// The password that replicas must show.
+    pub(super) password: Option<PortPassword>,
+    /// How compaction logs in to servers.
+    pub(super) login: Option<Auth>,
+    pub(super) budget: Budget,
+    upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
     /// Told whenever a replica was found to differ.
     pub(super) differing: watch::Sender<()>,
     registry: Mutex<Registry>,
@@ -44,13 +56,19 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    fn for_replay(env: Env, client: Client, endpoints: Vec<String>) -> Self {
+    fn new(env: Env, client: Client, password: Option<PortPassword>) -> Self {
         Shared {
+            network: own_network(&env),
             env,
             client,
-            endpoints,
+            endpoints: Vec::new(),
             span: None,
+            exposures: Vec::new(),
+            password,
+            login: None,
+            budget: Budget::default(),
             differing: watch::Sender::new(()),
+            upstreams: watch::Sender::new(None),
             registry: Mutex::default(),
             folds: Mutex::default(),
         }
@@ -58,15 +76,18 @@ impl Shared {
 
     /// For a server that is fed `span` and known to hold nothing. It may have been a replica of this
     /// journal before it was emptied, and would then ask to continue from what it does not hold any more.
-    pub(crate) fn for_rebuild(env: Env, client: Client, span: Span) -> Self {
+    pub(crate) fn for_rebuild(env: Env, client: Client, span: Span, password: Option<String>) -> Self {
         Shared {
-            env,
-            client,
-            endpoints: Vec::new(),
             span: Some(span),
-            differing: watch::Sender::new(()),
-            registry: Mutex::default(),
-            folds: Mutex::default(),
+            ..Shared::new(env, client, password.map(PortPassword::fixed))
+        }
+    }
+
+    /// The cells' servers, as the leader named them lately.
+    pub(crate) fn upstreams(&self) -> Vec<Upstream> {
+        match &*self.upstreams.borrow() {
+            Some((at, upstreams)) if self.env.now().since(*at) <= UPSTREAMS_AGE_MAX => upstreams.clone(),
+            _ => Vec::new(),
         }
     }
 
@@ -104,7 +125,9 @@ impl Replay {
     /// # Errors
     /// [`Error`] when the address can't be had or no endpoint is configured.
     pub async fn bind(config: Config, env: Env) -> Result<Self, Error> {
+        let exposures = exposures(&config);
         let Config {
+            access,
             listen,
             tls,
             endpoints,
@@ -118,13 +141,20 @@ impl Replay {
         if endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
+        for warning in exposures.iter().filter_map(|(_, warning)| warning.as_ref()) {
+            tracing::warn!("{warning}");
+        }
+        let password = access
+            .password_file
+            .map(|file| PortPassword::read(&env, file, &ports.reloads));
+        let password = password.transpose().map_err(Error::Password)?;
         let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
         if listen != "none" {
-            warn_if_exposed(&listen);
             listeners.push(listen_on(&env, &listen, &ports).await?);
         }
         if let Some((listen, files)) = tls {
-            listeners.push(listen_with_tls(&env, &listen, files, journal.clone(), &ports).await?);
+            listeners
+                .push(listen_with_tls(&env, &listen, files, access.roles, journal.clone(), &ports).await?);
         }
         if listeners.is_empty() {
             return Err(Error::Nowhere);
@@ -142,7 +172,12 @@ impl Replay {
             name,
             "serving the journal as a master"
         );
-        let shared = Arc::new(Shared::for_replay(env, client, endpoints));
+        let shared = Arc::new(Shared {
+            endpoints,
+            exposures,
+            login: fold.as_ref().and_then(|fold| fold.auth.clone()),
+            ..Shared::new(env, client, password)
+        });
         let metrics = match metrics {
             None => None,
             Some(address) => {
@@ -211,6 +246,11 @@ fn start(shared: &Arc<Shared>, id: u64, conn: Box<dyn Conn>, peer: String) -> Ta
 /// effort: the next fold finds those again.
 async fn report(shared: Arc<Shared>, name: String) {
     let mut differing = shared.differing.subscribe();
+    let warnings: Vec<String> = shared
+        .exposures
+        .iter()
+        .filter_map(|(_, text)| text.clone())
+        .collect();
     loop {
         // An alarm does not wait.
         let _woken = shared.env.timeout(REPORT_EVERY, differing.changed()).await;
@@ -218,12 +258,17 @@ async fn report(shared: Arc<Shared>, name: String) {
             let registry = shared.registry();
             (registry.reports(), registry.differing())
         };
-        let reported = shared.env.timeout(
-            RPC_DEADLINE,
-            shared.client.report_replicas(&name, &replicas, &named),
-        );
-        for replica in reported.await.unwrap_or_default() {
-            shared.differs(&replica);
+        let answer = shared
+            .client
+            .report_replay(&name, &replicas, &named, &warnings)
+            .await;
+        for replica in &answer.differing {
+            shared.differs(replica);
+        }
+        if !answer.upstreams.is_empty() {
+            shared
+                .upstreams
+                .send_replace(Some((shared.env.now(), answer.upstreams)));
         }
     }
 }

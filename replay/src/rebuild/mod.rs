@@ -72,7 +72,7 @@ pub enum RebuildError {
 /// Rebuilds the journal as of `moment` into the server at `into` (`host:port`), and reports its progress a few times a
 /// second. The server must be reachable without a password, 7.0 or later, a master without replicas, and hold
 /// no keys in any database and no functions (H22). It must be able to reach this machine at the address that
-/// this machine reaches it from.
+/// this machine reaches it from. Its `masterauth` is replaced meanwhile.
 ///
 /// Not cancel-safe: when the future is dropped midway, the server is left a replica of a master that is gone.
 ///
@@ -95,13 +95,25 @@ pub async fn rebuild(
     let place = resolve(&env, &client, moment).await?;
     let goal = place.here.at;
     let this_side = target.this_side().await.map_err(unreachable)?;
-    let feed = Feed::listen(&env, client, &this_side, place.base, goal).await?;
+    // Setting the old value changes nothing, and shows whether the server allows CONFIG.
+    let own_password = match target.master_password().await {
+        Ok(own) if target.set_master_password(&own).await.is_ok() => Some(own),
+        _ => {
+            tracing::warn!("{into} refuses CONFIG, so the port that feeds it requires no password");
+            None
+        }
+    };
+    let password = own_password.as_ref().map(|_| Feed::new_password(&env));
+    let feed = Feed::listen(&env, client, &this_side, password.clone(), place.base, goal).await?;
     // Again: the quorum may have been waited for, and whoever used the server meanwhile would lose by it.
     look(&mut target, into).await?;
 
     let fed = async {
+        if let Some(password) = &password {
+            target.set_master_password(password).await?;
+        }
         let replid = feed.bring(&mut target, &mut progress).await?;
-        target.let_go().await?;
+        target.let_go(own_password.as_deref()).await?;
         let state = target.state().await?;
         if !verdict::let_go(&state.replication, replid, goal) {
             let why = format!("it was let go at {goal} but then said {:?}", state.replication);
@@ -117,7 +129,7 @@ pub async fn rebuild(
     match fed.await {
         Ok(report) => Ok(report),
         Err(why) => {
-            let left = match Server::release(&env, into).await {
+            let left = match Server::release(&env, into, own_password.as_deref()).await {
                 Ok(()) => "it was told REPLICAOF NO ONE".to_owned(),
                 Err(e) => format!(
                     "it may still be a replica of {}:{}, which is gone ({e})",

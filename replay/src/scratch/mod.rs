@@ -203,10 +203,12 @@ impl Scratch {
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(Standpoint, Content), ScratchError> {
         let env = self.env.clone();
-        let feed = Feed::listen(&env, client.clone(), "127.0.0.1", base, goal).await?;
         let Some(server) = &mut self.server else {
             return Err(ServerError::Closed.into());
         };
+        let password = Feed::new_password(&env);
+        server.set_master_password(&password).await?;
+        let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
         let mut told = |at: Progress| {
             progress(format!(
                 "the scratch server holds {} of {} bytes",

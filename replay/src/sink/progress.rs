@@ -1,8 +1,9 @@
 //! How far the target is, told in the log and to the journal every few seconds, and to monitoring when it asks. For people only.
 
 use super::position::Place;
+use crate::config::CATCH_UP_POLL_EVERY;
 use crate::metrics::{self, Replica};
-use redoubt_client::{Client, ReplicaReport};
+use redoubt_client::{CatchUp, Client, ReplicaReport};
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -13,9 +14,6 @@ use std::time::Duration;
 /// How often progress is told.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
-/// What the target is called as a replica, once its position is known.
-const ONLINE: &str = "online";
-
 /// What was applied so far.
 #[derive(Clone, Copy, Debug, Default)]
 struct Applied {
@@ -24,6 +22,14 @@ struct Applied {
     /// When what was applied last was captured.
     captured: WallTime,
     commands: u64,
+    has_caught_up: bool,
+}
+
+impl Applied {
+    /// The target's state as a replica, once its position is known.
+    fn state(&self) -> &'static str {
+        if self.has_caught_up { "online" } else { "sync" }
+    }
 }
 
 /// Shared with the task that tells it.
@@ -57,7 +63,7 @@ pub(super) async fn page(client: Client, progress: Progress, target: String) -> 
     let applied = *progress.lock();
     let replica = applied.offset.map(|acked| Replica {
         address: &target,
-        state: ONLINE,
+        state: applied.state(),
         acked,
     });
     metrics::replicas(&mut page, replica.as_slice(), tail);
@@ -69,8 +75,22 @@ pub(super) async fn page(client: Client, progress: Progress, target: String) -> 
     page.of_journal(client.journal())
 }
 
+/// Marks the target as online once it has caught up with the tail (H29).
+async fn mark_online(env: Env, client: Client, progress: Progress) {
+    let mut catch_up = CatchUp::default();
+    while !progress.lock().has_caught_up {
+        env.sleep(CATCH_UP_POLL_EVERY).await;
+        let Some(held) = progress.lock().offset else {
+            continue;
+        };
+        let has_caught_up = catch_up.check(&client, held, RPC_DEADLINE).await;
+        progress.lock().has_caught_up = has_caught_up;
+    }
+}
+
 /// Tells it for ever.
 pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: String, target: String) {
+    let _marking = env.spawn(mark_online(env.clone(), client.clone(), progress.clone()));
     let mut told = Applied::default();
     loop {
         env.sleep(TELL_EVERY).await;
@@ -101,7 +121,7 @@ pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: Str
             acked: offset,
             sent: offset,
             replid: journal.lineage.last().replid,
-            state: ONLINE.to_owned(),
+            state: applied.state().to_owned(),
             full_syncs: 0,
         };
         let _late = env

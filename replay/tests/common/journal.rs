@@ -49,6 +49,7 @@ struct State {
     reports: Vec<v1::ReplicaReport>,
     /// Replicas that were said to differ, each time.
     differing: Vec<Vec<String>>,
+    upstreams: Vec<v1::Upstream>,
     beginning: u64,
     server: Option<String>,
 }
@@ -99,6 +100,7 @@ impl FakeJournal {
             shown: None,
             reports: Vec::new(),
             differing: Vec::new(),
+            upstreams: Vec::new(),
             beginning: 0,
             server: None,
         };
@@ -181,6 +183,17 @@ impl FakeJournal {
     /// The newest session's server is this.
     pub fn set_server(&self, server: &str) {
         self.change(|s| s.server = Some(server.to_owned()));
+    }
+
+    /// The only cell reports that its server at `address` is the master.
+    pub fn set_master(&self, address: String) {
+        let master = v1::Upstream {
+            address,
+            network: redoubt_client::own_network(&redoubt_env::Env::real()),
+            is_master: true,
+            ..Default::default()
+        };
+        self.change(|s| s.upstreams = vec![master]);
     }
 
     /// The whole stream.
@@ -438,8 +451,10 @@ impl Journal for Service {
         let mut state = self.node.journal.state.lock().unwrap();
         state.reports = request.replicas;
         state.differing.push(request.differing);
-        drop(state);
-        Ok(Response::new(v1::ReportReplicasResponse::default()))
+        Ok(Response::new(v1::ReportReplicasResponse {
+            upstreams: state.upstreams.clone(),
+            ..Default::default()
+        }))
     }
 
     async fn acquire_writer(

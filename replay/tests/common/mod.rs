@@ -38,6 +38,7 @@ pub async fn folding_replay(listen: &str, nodes: &[&FakeNode], fold: Option<Fold
     let config = Config {
         listen: listen.to_owned(),
         tls: None,
+        access: Default::default(),
         endpoints: nodes.iter().map(|n| n.endpoint.clone()).collect(),
         journal: Default::default(),
         cluster: None,

@@ -50,6 +50,17 @@ pub struct MasterHandshake {
     port: Option<u16>,
     ip: Option<String>,
     version: Option<String>,
+    password: Password,
+}
+
+/// The password of a replica's last AUTH. Debug output hides it.
+#[derive(Default)]
+struct Password(Option<Bytes>);
+
+impl std::fmt::Debug for Password {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("***")
+    }
 }
 
 impl MasterHandshake {
@@ -83,11 +94,25 @@ impl MasterHandshake {
         Ok(None)
     }
 
+    /// Whether the replica's last AUTH had this password, for any user. The time taken does not depend on how many bytes match.
+    pub fn has_shown(&self, password: &str) -> bool {
+        self.password.0.as_ref().is_some_and(|shown| {
+            let difference = shown
+                .iter()
+                .zip(password.bytes())
+                .fold(0, |all, (a, b)| all | (a ^ b));
+            shown.len() == password.len() && difference == 0
+        })
+    }
+
     fn answer(&mut self, args: &[Bytes], out: &mut BytesMut) -> Option<PsyncAsk> {
         let (name, args) = args.split_first()?;
         let answer: &[u8] = match name.to_ascii_lowercase().as_slice() {
             b"ping" => b"+PONG\r\n",
-            b"auth" => b"+OK\r\n",
+            b"auth" => {
+                self.password = Password(args.last().cloned());
+                b"+OK\r\n"
+            }
             b"replconf" => match self.configure(args) {
                 Ok(()) => b"+OK\r\n",
                 Err(text) => text,

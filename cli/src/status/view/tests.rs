@@ -65,6 +65,7 @@ fn status(endpoint: &str, role: &str, description: Description) -> Asked {
     let status = NodeStatus {
         cells: Vec::new(),
         is_open_to_all: false,
+        replay_warnings: Vec::new(),
         identity,
         role: role.into(),
         leader: description.leader.clone(),

@@ -20,6 +20,7 @@ fn design_1_a_description_becomes_flags_and_directives() {
         (&lan,    "cell",  virtual_ip("fd00::9"), Role::Proxy, "--listen=[::]:6379"),
         (&six,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=[::]:6379"),
         (&lan,    "cell",  json!({ "secret": "s" }), Role::Proxy, "--upstream-password-file=/secrets/s"),
+        (&lan,    "cell",  json!({ "secret": "s" }), Role::Replay, "--listen-password-file=/secrets/s"),
         (&lan,    "cell",  json!({ "proxy": { "proxy-protocol": "true" } }), Role::Proxy, "--proxy-protocol"),
         (&lan,    "cell",  json!({ "config": ["loadmodule \"/a b.so\" x"] }), Role::Replay, "--redis-module=/a b.so"),
         (&tls,    "cell",  json!({}), Role::Proxy, "--peer-listen=10.0.0.1:6383"),

@@ -1,0 +1,38 @@
+//! Decides when a follower of the journal has caught up with the tail (H29).
+//!
+//! A busy journal's tail moves, so a follower may never stand exactly there. It has caught up once it reaches a tail that a quorum
+//! confirmed at most [`GOAL_AGE_MAX`] before. If it takes longer, the present tail becomes its next goal.
+
+use crate::client::Client;
+use redoubt_types::{BootTime, Offset};
+use std::time::Duration;
+
+/// A replica acknowledges its offset once a second.
+const GOAL_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// One follower's way to the tail. Start a new one when the follower loses its link.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CatchUp {
+    /// A confirmed tail, and when it was requested.
+    goal: Option<(Offset, BootTime)>,
+    is_done: bool,
+}
+
+impl CatchUp {
+    /// Whether a follower that now holds `held` has caught up, now or earlier. Waits for a quorum for `deadline` at most.
+    pub async fn check(&mut self, client: &Client, held: Offset, deadline: Duration) -> bool {
+        let now = client.inner.env.now();
+        match self.goal {
+            _ if self.is_done => {}
+            Some((tail, _)) if held < tail => {}
+            Some((_, requested)) if now.since(requested) <= GOAL_AGE_MAX => self.is_done = true,
+            _ => {
+                if let Some(journal) = client.describe(deadline).await.ok().filter(|j| j.confirmed) {
+                    self.goal = Some((journal.position.tail, now));
+                    self.is_done = held >= journal.position.tail;
+                }
+            }
+        }
+        self.is_done
+    }
+}

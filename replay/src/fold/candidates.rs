@@ -1,0 +1,128 @@
+//! Decides which live servers a new base is compared with, in which order, and which of them get the password. Pure.
+//!
+//! A replica announces its own address, and may lie. So the password goes only to a replica that has sent it, or to an address in a
+//! proxy's settings (H28). The master comes last, because its fork delays clients.
+
+#[cfg(test)]
+mod tests;
+
+use crate::master::Follower;
+use redoubt_client::Upstream;
+use redoubt_env::net::{UNIX, host_of, is_loopback};
+use std::fmt;
+use std::net::IpAddr;
+
+/// The leader gives a replay with this load the turn only if no other replay offers.
+const LAST_RESORT: u32 = u32::MAX;
+
+/// A server that may be compared with a new base.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Candidate {
+    /// Where the replay connects.
+    pub(super) address: String,
+    pub(super) is_master: bool,
+    /// It may get the password.
+    pub(super) is_trusted: bool,
+    /// Whether that address speaks TLS. `None`: as the replay's settings say.
+    pub(super) is_tls: Option<bool>,
+    /// The address under which its replay knows it, and reloads it if it differs. `None` if that is unknown, and for the master.
+    pub(super) link: Option<String>,
+}
+
+impl fmt::Display for Candidate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let role = if self.is_master { "master" } else { "replica" };
+        write!(f, "{role} {}", self.address)
+    }
+}
+
+/// The servers that a replay knows.
+pub(super) struct Servers<'a> {
+    /// The replay's machine and network namespace.
+    pub(super) network: &'a str,
+    /// Its own replicas, the furthest one first.
+    pub(super) own: Vec<Follower>,
+    /// The cells' servers.
+    pub(super) upstreams: Vec<Upstream>,
+}
+
+impl Servers<'_> {
+    /// The load that the replay offers with. A replay that reaches no server leaves the turn to the master's replay.
+    pub(super) fn load(&self) -> u32 {
+        let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
+        match self.own.len() {
+            0 if master_is_known && self.reachable().next().is_none() => LAST_RESORT,
+            replicas => replicas as u32,
+        }
+    }
+
+    /// Whether the master is the only server that this replay knows.
+    pub(super) fn has_only_master(&self) -> bool {
+        self.own.is_empty() && matches!(&self.upstreams[..], [only] if only.is_master)
+    }
+
+    /// The candidates in order. `others` are the online replicas of other replays.
+    pub(super) fn candidates(&self, others: &[String]) -> Vec<Candidate> {
+        let replica = |address: &String, is_trusted: bool| Candidate {
+            address: address.clone(),
+            is_master: false,
+            is_trusted: is_trusted || self.reachable().any(|upstream| upstream.address == *address),
+            is_tls: None,
+            link: Some(address.clone()),
+        };
+        let own = self
+            .own
+            .iter()
+            .map(|own| replica(&own.address, own.showed_password));
+        // Another host's loopback address leads to this host's server, which may be the master.
+        let is_master = |address: &String| self.reachable().any(|u| u.is_master && u.address == *address);
+        let others = others.iter().filter(|address| !is_master(address));
+        let others = others.map(|address| replica(address, self.is_port_of_a_cell(address)));
+        let mut all: Vec<Candidate> = own.chain(others).collect();
+        all.sort_by_key(|candidate| !candidate.is_trusted);
+
+        let (masters, mut standbys): (Vec<_>, Vec<_>) = self.reachable().partition(|u| u.is_master);
+        standbys.retain(|standby| all.iter().all(|listed| listed.address != standby.address));
+        // A standby's proxy may know its server under another address than the replay does.
+        let link = match (&self.own[..], &standbys[..]) {
+            ([own], [_]) if all.iter().all(|listed| !listed.is_trusted) => Some(own.address.clone()),
+            _ => None,
+        };
+        all.extend(standbys.into_iter().chain(masters).map(|upstream| Candidate {
+            address: upstream.address.clone(),
+            is_master: upstream.is_master,
+            is_trusted: true,
+            is_tls: Some(upstream.is_tls),
+            link: link.clone().filter(|_| !upstream.is_master),
+        }));
+        all
+    }
+
+    /// The cells' servers whose address means here what it means to their proxy.
+    fn reachable(&self) -> impl Iterator<Item = &Upstream> {
+        self.upstreams
+            .iter()
+            .filter(|upstream| self.is_near(upstream) || !is_local(&upstream.address))
+    }
+
+    fn is_near(&self, upstream: &Upstream) -> bool {
+        !self.network.is_empty() && upstream.network == self.network
+    }
+
+    /// A replay on a host without a cell reaches a cell's server at the cell's host. Other replays have a safer address.
+    fn is_port_of_a_cell(&self, address: &str) -> bool {
+        let port = |address: &'_ str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+        let matches = |u: &Upstream| u.cell_host == host_of(address) && port(&u.address) == port(address);
+        !is_local(address)
+            && !self.upstreams.iter().any(|u| self.is_near(u))
+            && self.upstreams.iter().any(matches)
+    }
+}
+
+/// Whether an address leads to another place on each host.
+fn is_local(address: &str) -> bool {
+    let host = host_of(address);
+    address.starts_with(UNIX)
+        || is_loopback(host)
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}

@@ -1,0 +1,140 @@
+//! One memory budget for the buffers of all links.
+//!
+//! A link reserves as much as it would hold if its replica read nothing. The first links get large buffers, and later ones small
+//! buffers. When the budget is used up, a new link replaces the link that has been stalled longest. If none is stalled, the new link
+//! is refused. No link ever waits for another.
+
+use crate::config::{
+    LARGE_LINK_BYTES, LARGE_LINKS_MAX, LINKS_BYTES_MAX, SMALL_BASE_LINK_BYTES, SMALL_LINK_BYTES,
+    STALLED_AFTER,
+};
+use futures_util::FutureExt;
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+struct Reservation {
+    bytes: usize,
+    /// Since when the link's write has waited for the replica.
+    waits_since: Option<BootTime>,
+    replaced: Arc<Notify>,
+}
+
+/// The reservations, by link.
+#[derive(Default)]
+pub(super) struct Budget(Mutex<BTreeMap<u64, Reservation>>);
+
+/// One link's part of the budget, until it is dropped.
+pub(super) struct Share<'a> {
+    budget: &'a Budget,
+    link: u64,
+    replaced: Arc<Notify>,
+    /// The link may use large buffers.
+    pub(super) is_large: bool,
+}
+
+impl Budget {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Reservation>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reserves memory for `link`. Returns `None` if links that are not stalled hold it all.
+    pub(super) fn reserve(&self, link: u64, sends_base: bool, now: BootTime) -> Option<Share<'_>> {
+        let mut all = self.lock();
+        let used = |all: &BTreeMap<u64, Reservation>| all.values().map(|r| r.bytes).sum::<usize>();
+        let large_links = all.values().filter(|r| r.bytes == LARGE_LINK_BYTES).count();
+        let is_large = large_links < LARGE_LINKS_MAX && used(&all) + LARGE_LINK_BYTES <= LINKS_BYTES_MAX;
+        let bytes = match (is_large, sends_base) {
+            (true, _) => LARGE_LINK_BYTES,
+            (false, true) => SMALL_BASE_LINK_BYTES,
+            (false, false) => SMALL_LINK_BYTES,
+        };
+        while used(&all) + bytes > LINKS_BYTES_MAX {
+            let waiting = all.iter().filter_map(|(link, r)| Some((r.waits_since?, *link)));
+            let (_, stalled) = waiting
+                .min()
+                .filter(|(since, _)| now.since(*since) >= STALLED_AFTER)?;
+            all.remove(&stalled)?.replaced.notify_one();
+        }
+        let replaced = Arc::new(Notify::new());
+        let reservation = Reservation {
+            bytes,
+            waits_since: None,
+            replaced: replaced.clone(),
+        };
+        all.insert(link, reservation);
+        Some(Share {
+            budget: self,
+            link,
+            replaced,
+            is_large,
+        })
+    }
+}
+
+impl Share<'_> {
+    fn update(&self, change: impl FnOnce(&mut Reservation)) {
+        self.budget.lock().get_mut(&self.link).map(change);
+    }
+
+    /// Returns the memory that only the base needed.
+    pub(super) fn base_sent(&self) {
+        if !self.is_large {
+            self.update(|r| r.bytes = SMALL_LINK_BYTES);
+        }
+    }
+
+    /// Runs a write to the replica, and records how long it waits.
+    pub(super) async fn write<T>(&self, env: &Env, write: impl Future<Output = T>) -> T {
+        let mut write = pin!(write);
+        if let Some(done) = write.as_mut().now_or_never() {
+            return done;
+        }
+        self.update(|r| r.waits_since = Some(env.now()));
+        let done = write.await;
+        self.update(|r| r.waits_since = None);
+        done
+    }
+
+    /// Waits until another link has taken this memory. The link must then end.
+    pub(super) async fn replaced(&self) {
+        self.replaced.notified().await;
+    }
+}
+
+impl Drop for Share<'_> {
+    fn drop(&mut self) {
+        self.budget.lock().remove(&self.link);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::CONNECTIONS_MAX;
+
+    #[test]
+    fn a_full_budget_replaces_the_link_that_has_been_stalled_longest() {
+        let (budget, env) = (Budget::default(), Env::real());
+        let now = env.now();
+        let shares: Vec<_> = (0..).map_while(|link| budget.reserve(link, false, now)).collect();
+        assert!(shares.len() >= CONNECTIONS_MAX, "{}", shares.len());
+        for link in [40, 30] {
+            let stalled = shares[link].write(&env, std::future::pending::<()>());
+            assert_eq!(stalled.now_or_never(), None);
+        }
+        assert!(
+            budget.reserve(1000, false, now).is_none(),
+            "no write has waited long"
+        );
+        let share = budget.reserve(1000, false, env.now().plus(STALLED_AFTER));
+        assert!(share.is_some());
+        let is_replaced = |link: &usize| shares[*link].replaced().now_or_never().is_some();
+        assert!((0..shares.len()).filter(is_replaced).eq([40]));
+        drop((share, shares));
+        assert!(budget.lock().is_empty());
+    }
+}

@@ -1,0 +1,46 @@
+//! The password that a port requires of replicas.
+
+use redoubt_env::Env;
+use redoubt_env::files::read_password;
+use redoubt_resp::psync::MasterHandshake;
+use redoubt_security::Reloads;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Servers get a new password one by one. So a file's present content counts, and its content at the start or the last SIGHUP.
+pub(super) struct PortPassword {
+    loaded: watch::Receiver<String>,
+    file: Option<PathBuf>,
+}
+
+impl PortPassword {
+    /// A password that never changes.
+    pub(super) fn fixed(password: String) -> Self {
+        PortPassword {
+            loaded: watch::channel(password).1,
+            file: None,
+        }
+    }
+
+    /// Reads the password in `file`, now and at each SIGHUP.
+    pub(super) fn read(env: &Env, file: PathBuf, reloads: &Reloads) -> io::Result<Self> {
+        let (files, path) = (Arc::clone(env.files()), file.clone());
+        let (sender, loaded) = watch::channel(read_password(&*files, &path)?);
+        reloads.add("the password for replicas", move || {
+            sender.send_replace(read_password(&*files, &path)?);
+            Ok(())
+        });
+        Ok(PortPassword {
+            loaded,
+            file: Some(file),
+        })
+    }
+
+    /// Whether the replica has shown the password.
+    pub(super) fn admits(&self, env: &Env, handshake: &MasterHandshake) -> bool {
+        let present = || read_password(&**env.files(), self.file.as_ref()?).ok();
+        handshake.has_shown(&self.loaded.borrow()) || present().is_some_and(|new| handshake.has_shown(&new))
+    }
+}

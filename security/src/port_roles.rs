@@ -1,0 +1,79 @@
+//! Decides which client certificates open the TLS port of a proxy or a replay.
+//!
+//! Such a port trusts its own CA file, which may also hold the applications' CA. Their certificates have no role and need none.
+//! Every other certificate needs the port's role in the port's journal.
+
+use crate::caller::PREFIX;
+use crate::{Caller, ClusterTls, Role};
+use redoubt_env::Env;
+use redoubt_env::files::read_small;
+use std::io;
+use std::path::Path;
+use x509_parser::pem::Pem;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+const PEM_BYTES_MAX: usize = 1024 * 1024;
+
+/// Whether a certificate of the cluster's CA needs a role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[expect(missing_docs, reason = "clap would show the comments in every program's help")]
+pub enum ClientRole {
+    Required,
+    Optional,
+}
+
+/// The rule for one port's client certificates. The default knows no cluster CA.
+#[derive(Clone, Debug, Default)]
+pub struct PortRoles {
+    /// The names of the CAs whose certificates need a role, in DER.
+    issuers: Vec<Vec<u8>>,
+}
+
+impl PortRoles {
+    /// Reads the names of the cluster's CAs: those in its CA file, and those in this program's own chain.
+    ///
+    /// # Errors
+    /// When a file can't be read.
+    pub fn new(env: &Env, tls: &ClusterTls, role: ClientRole) -> io::Result<PortRoles> {
+        let mut issuers = Vec::new();
+        if let (Some(ca), Some(own), ClientRole::Required) = (&tls.cluster_ca, &tls.cluster_cert, role) {
+            issuers.extend(names(env, ca, |cert| cert.subject().as_raw().to_vec())?);
+            issuers.extend(names(env, own, |cert| cert.issuer().as_raw().to_vec())?);
+        }
+        Ok(PortRoles { issuers })
+    }
+
+    /// Checks the certificate that a client has shown, if any. TLS has verified its chain already.
+    ///
+    /// # Errors
+    /// When the certificate needs a role and lacks `needed` in `journal`, or can't be read.
+    pub fn check(&self, certificate: Option<&[u8]>, needed: Role, journal: &str) -> io::Result<()> {
+        let Some(der) = certificate else { return Ok(()) };
+        let (_, parsed) = X509Certificate::from_der(der).map_err(io::Error::other)?;
+        let mut organizations = parsed
+            .subject()
+            .iter_organization()
+            .filter_map(|name| name.as_str().ok());
+        let needs_role = organizations.any(|name| name.starts_with(PREFIX))
+            || self.issuers.iter().any(|name| name == parsed.issuer().as_raw());
+        if !needs_role {
+            return Ok(());
+        }
+        match Caller::of(der)? {
+            caller if caller.may_in(needed, journal) => Ok(()),
+            caller => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                format!("{caller}; this port serves journal {journal}, and needs the role {needed}"),
+            )),
+        }
+    }
+}
+
+/// One name from each certificate of a PEM file.
+fn names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
+    let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
+    let blocks = Pem::iter_from_buffer(&text).map_while(Result::ok);
+    Ok(blocks
+        .filter_map(|pem| Some(name(&pem.parse_x509().ok()?)))
+        .collect())
+}

@@ -1,0 +1,88 @@
+//! A cell without a standby compacts by forking its master.
+
+use redoubt_tests::{DevCluster, Options, assert_equal, connect, info_field, run, write_all_types};
+
+async fn single_cell() -> DevCluster {
+    let settings = "--repl-diskless-sync-delay 0 --min-replicas-to-write 1";
+    let options = Options {
+        replicas: 0,
+        args: settings
+            .split(' ')
+            .map(|word| ("master", word.to_owned()))
+            .collect(),
+        ..Options::default()
+    };
+    DevCluster::start(options).await
+}
+
+#[tokio::test]
+async fn h19_a_single_cell_compacts_while_it_is_written_to() {
+    let cluster = single_cell().await;
+    // This replay never fed the master.
+    cluster.dev("stop", "replay-1").await;
+    cluster.dev("start", "replay-1").await;
+    let mut client = connect(cluster.port("proxy-1")).await;
+    write_all_types(&mut client).await;
+    let journal = cluster.journal();
+    let describe = async || {
+        journal
+            .describe(std::time::Duration::from_secs(10))
+            .await
+            .unwrap()
+    };
+    let before = describe().await;
+    let writes = async {
+        for count in 1_u64.. {
+            let mut pipeline = redis::pipe();
+            pipeline.cmd("INCR").arg("written").cmd("WAIT").arg(&[1, 0]);
+            assert_eq!(pipeline.query_async(&mut client).await, Ok((count, 1)));
+        }
+    };
+    tokio::select! {
+        biased;
+        () = cluster.fold() => {}
+        () = writes => {}
+    }
+    // Its reply follows the last write of the loop.
+    run(&mut client, "SET after 1").await;
+    let after = describe().await;
+    assert!(after.base.is_some());
+    assert_eq!(
+        (after.writer.epoch, after.lineage),
+        (before.writer.epoch, before.lineage)
+    );
+    let mut master = connect(cluster.port("master-1")).await;
+    assert_equal(&mut master, &mut cluster.rebuilt().await.connect().await).await;
+}
+
+#[tokio::test]
+async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
+    let cluster = single_cell().await;
+    let mut client = connect(cluster.port("proxy-1")).await;
+    run(&mut client, "SET k journaled").await;
+    let mut master = connect(cluster.port("master-1")).await;
+    let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated')";
+    redis::cmd("EVAL")
+        .arg(script)
+        .arg(0)
+        .exec_async(&mut master)
+        .await
+        .unwrap();
+    let endpoints = cluster.endpoints().join(",");
+    let (code, out, err) = cluster
+        .redoubt(&["compact", "--endpoints", &endpoints, "--timeout", "60s"])
+        .await;
+    let named = format!("master {} differs", cluster.component("master-1").address);
+    assert!(code == 1 && err.contains(&named), "{out}{err}");
+    for (_, status) in cluster.journal().status().await {
+        let status = status.unwrap();
+        assert_eq!(status.description.unwrap().base, None);
+        assert!(
+            status.fold.is_none_or(|fold| fold.differing.is_empty()),
+            "a reload is planned"
+        );
+    }
+    assert_eq!(info_field(&mut master, "replication", "role").await, "master");
+    let value = redis::cmd("GET").arg("k").query_async(&mut client).await;
+    assert_eq!(value, Ok("unreplicated".to_owned()));
+}

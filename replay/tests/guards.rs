@@ -182,6 +182,5 @@ async fn stalled_replicas_stay_within_the_budget_and_a_healthy_one_goes_on() {
         .find_map(|line| line.strip_prefix("VmHWM:"))
         .unwrap();
     let peak_kib: u64 = peak.trim_end_matches("kB").trim().parse().unwrap();
-    eprintln!("PEAK {peak_kib}");
     assert!(peak_kib < BUDGET_KIB, "the replay took {peak_kib} KiB");
 }

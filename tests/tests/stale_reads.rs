@@ -117,3 +117,64 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     writing.abort();
     cluster.down().await;
 }
+
+#[tokio::test]
+async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() {
+    let cluster = DevCluster::start(Options {
+        cells: 2,
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    let [serving, standby] = cells(&cluster).await;
+    let (master, replica) = (
+        cluster.port(&format!("proxy-{serving}")),
+        port(&cluster, &standby),
+    );
+    let refusal = said(port(&cluster, &serving), &[b"SUBSCRIBE", b"c"]).await;
+    assert!(
+        refusal.starts_with("-STALE this cell's server is the master"),
+        "{refusal}"
+    );
+
+    // The standby's server gets this message only after the client has asked to subscribe.
+    let replay = format!("replay-{standby}");
+    cluster.signal(&replay, Signal::STOP);
+    said(master, &[b"PUBLISH", b"c", b"old"]).await;
+    tokio::time::sleep(AGE_MAX).await;
+    let mut client = Raw::connect(replica).await;
+    client.send(&[b"SUBSCRIBE", b"c"]).await;
+    client
+        .stays_silent(Duration::from_millis(300), "the server is behind")
+        .await;
+    cluster.signal(&replay, Signal::CONT);
+    client
+        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
+        .await;
+    said(master, &[b"PUBLISH", b"c", b"new"]).await;
+    client
+        .expect("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$3\r\nnew\r\n", SOON)
+        .await;
+
+    client.send(&[b"GET", b"k"]).await;
+    client.begins("-ERR Can't execute 'get'", SOON).await;
+    client
+        .send_bytes(b"PING\r\nUNSUBSCRIBE\r\nREADONLY\r\nECHO e\r\n")
+        .await;
+    let unsubscribed = "*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n";
+    let replies = format!("*2\r\n$4\r\npong\r\n$0\r\n\r\n{unsubscribed}+OK\r\n$1\r\ne\r\n");
+    client.expect(&replies, SOON).await;
+    client.send(&[b"GET", b"k"]).await;
+    client.expect("$-1\r\n", SOON).await;
+
+    for (command, error) in [
+        ("SET", "-ERR 'SET' is no read"),
+        ("GET", "-ERR Protocol error: invalid bulk length"),
+    ] {
+        let mut client = Raw::connect(replica).await;
+        client
+            .send_bytes(format!("*2\r\n$3\r\n{command}\r\n$600000000\r\n").as_bytes())
+            .await;
+        client.begins(error, SOON).await;
+    }
+}

@@ -1,0 +1,120 @@
+//! Decides which commands the stale-reads port passes on.
+
+use crate::upstream::{Control, Upstream};
+use redoubt_env::Env;
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+use redoubt_types::limits::{ACCEPT_PAUSE, PROVE_DEADLINE};
+use std::collections::BTreeSet;
+use tokio::sync::watch;
+
+/// Scripts call themselves reads, but one that runs on keeps the server from taking over.
+const SCRIPTS: [&str; 3] = ["eval_ro", "evalsha_ro", "fcall_ro"];
+/// These show the server's role, offsets, key counts or channels, so they are judged as reads are.
+const OF_REPLICAS: [&str; 3] = ["info", "role", "pubsub"];
+const SUBSCRIBE: [&str; 3] = ["subscribe", "psubscribe", "ssubscribe"];
+const UNSUBSCRIBE: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
+/// What clients say of themselves.
+const OF_CONNECTIONS: [&str; 13] = [
+    "ping",
+    "echo",
+    "hello",
+    "auth",
+    "select",
+    "quit",
+    "command",
+    "reset",
+    "client|setname",
+    "client|setinfo",
+    "client|getname",
+    "client|id",
+    "client|info",
+];
+
+/// The kinds of commands on this port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Read,
+    OfConnection,
+    /// `READONLY` or `READWRITE`. Clients of replicas send them, and Redis knows them only in cluster mode.
+    Mode,
+    Subscribe,
+    Unsubscribe,
+    Refused,
+}
+
+impl Kind {
+    /// `reads` are the commands that the server calls reads.
+    pub(super) fn of(head: &RequestHead, reads: &BTreeSet<String>) -> Kind {
+        let of_name = |name: &str| match name {
+            name if OF_CONNECTIONS.contains(&name) => Some(Kind::OfConnection),
+            "readonly" | "readwrite" => Some(Kind::Mode),
+            name if SUBSCRIBE.contains(&name) => Some(Kind::Subscribe),
+            name if UNSUBSCRIBE.contains(&name) => Some(Kind::Unsubscribe),
+            name if reads.contains(name) || OF_REPLICAS.contains(&name) => Some(Kind::Read),
+            _ => None,
+        };
+        let [name, word] = [0, 1].map(|i| String::from_utf8_lossy(head.arg(i)).to_ascii_lowercase());
+        of_name(&name)
+            .or_else(|| of_name(&format!("{name}|{word}")))
+            .unwrap_or(Kind::Refused)
+    }
+}
+
+/// Asks the server which commands are reads, until it has said so.
+pub(super) async fn learn(env: Env, upstream: Upstream, learned: watch::Sender<BTreeSet<String>>) {
+    loop {
+        if let Ok(mut control) = Control::connect(&env, &upstream, PROVE_DEADLINE).await
+            && let Ok(Value::Array(commands)) = control.call(&[b"COMMAND"], PROVE_DEADLINE).await
+        {
+            let mut reads = BTreeSet::new();
+            commands.iter().for_each(|command| add_reads(command, &mut reads));
+            learned.send_replace(reads);
+            return;
+        }
+        env.sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+/// Adds a command of COMMAND's answer, if it is a read, and those of its subcommands that are (`object|encoding`).
+fn add_reads(command: &Value, reads: &mut BTreeSet<String>) {
+    let parts = command.as_array().unwrap_or_default();
+    let name = parts.first().and_then(Value::as_str).map(str::to_ascii_lowercase);
+    let flags = parts.get(2).and_then(Value::as_array).unwrap_or_default();
+    if let Some(name) = name
+        && flags.iter().any(|flag| flag.as_str() == Some("readonly"))
+        && !SCRIPTS.contains(&&*name)
+    {
+        reads.insert(name);
+    }
+    let subcommands = parts.get(9).and_then(Value::as_array).unwrap_or_default();
+    subcommands.iter().for_each(|command| add_reads(command, reads));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    #[test]
+    fn what_the_server_calls_a_read_is_one_but_for_scripts() {
+        let text = |text: &str| Value::Bulk(Bytes::copy_from_slice(text.as_bytes()));
+        let command = |name: &str, flag: &str, more: Vec<Value>| {
+            let mut parts = vec![text(name), Value::Int(2), Value::Array(vec![text(flag)])];
+            parts.extend((3..9).map(|_| Value::Null));
+            parts.push(Value::Array(more));
+            Value::Array(parts)
+        };
+        let encoding = command("object|encoding", "readonly", Vec::new());
+        let mut reads = BTreeSet::new();
+        for command in [
+            command("GET", "readonly", Vec::new()),
+            command("set", "write", Vec::new()),
+            command("eval_ro", "readonly", Vec::new()),
+            command("object", "noscript", vec![encoding]),
+        ] {
+            add_reads(&command, &mut reads);
+        }
+        assert_eq!(reads.into_iter().collect::<Vec<_>>(), ["get", "object|encoding"]);
+    }
+}

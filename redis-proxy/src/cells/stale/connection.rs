@@ -1,0 +1,238 @@
+//! Serves one client of the stale-reads port, one command at a time.
+
+use super::Common;
+use super::commands::Kind;
+use super::freshness::{IS_MASTER, Verdict};
+use super::replies::{Awaited, Replies};
+use crate::upstream::Control;
+use bytes::BytesMut;
+use redoubt_env::net::Conn;
+use redoubt_resp::info::parse_server;
+use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::stream::encode_command;
+use redoubt_security::limits::close_with;
+use redoubt_types::limits::{
+    CLIENT_READ_BYTES_MIN, PROVE_DEADLINE, RELEASE_DEADLINE, REQUEST_HOLD_BYTES_MAX,
+};
+use redoubt_types::{BootTime, RunId};
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+
+/// How long a reply may take that the client does not wait for.
+const UNWANTED_MAX: Duration = Duration::from_secs(1);
+
+/// Serves a client until it leaves, or until this cell begins or ceases to serve. A client that still waited then could get an
+/// uncommitted write.
+pub(super) async fn serve(common: Arc<Common>, client: Box<dyn Conn>) -> io::Result<()> {
+    let mut serving = common.serving.clone();
+    serving.mark_unchanged();
+    let connection = Connection {
+        common: &common,
+        client,
+        input: BytesMut::new(),
+        is_sending: true,
+        command: None,
+        server: None,
+        replies: Replies::new(common.marker.clone()),
+        subscription: None,
+        unwanted_since: None,
+    };
+    tokio::select! {
+        biased;
+        _ = serving.changed() => Ok(()),
+        served = connection.run() => served,
+    }
+}
+
+/// Connects to the cell's server as the proxy's user, and returns the server's run_id too.
+pub(super) async fn open(common: &Common) -> io::Result<(Control, RunId)> {
+    let mut control = Control::connect(&common.env, &common.upstream, PROVE_DEADLINE).await?;
+    let said = control.call(&[b"INFO", b"server"], PROVE_DEADLINE).await?;
+    let server = parse_server(said.as_bytes().unwrap_or_default()).map_err(io::Error::other)?;
+    Ok((control, server.run_id))
+}
+
+struct Connection<'a> {
+    common: &'a Common,
+    client: Box<dyn Conn>,
+    input: BytesMut,
+    /// False once the client has closed its side.
+    is_sending: bool,
+    /// The command of which more bytes will come.
+    command: Option<Command>,
+    server: Option<Server>,
+    replies: Replies,
+    /// Once the client has subscribed: the verdicts, and their count of closings at that time.
+    subscription: Option<(watch::Receiver<Verdict>, u64)>,
+    unwanted_since: Option<BootTime>,
+}
+
+enum Command {
+    Dropped,
+    /// The server gets it, behind these bytes.
+    Passed(BytesMut),
+}
+
+/// The client's connection to the server.
+struct Server {
+    conn: Box<dyn Conn>,
+    run_id: RunId,
+    input: BytesMut,
+}
+
+impl Server {
+    /// Opens a connection on which nobody is logged in.
+    async fn connect(common: &Common) -> io::Result<Server> {
+        let (mut control, run_id) = open(common).await?;
+        if common.upstream.login().is_some() {
+            control.reset(PROVE_DEADLINE).await?;
+        }
+        let (conn, input) = control.into_conn()?;
+        Ok(Server { conn, run_id, input })
+    }
+}
+
+impl Connection<'_> {
+    async fn run(mut self) -> io::Result<()> {
+        let mut scanner = RequestScanner::new();
+        loop {
+            while self.command.is_some() || self.replies.is_idle() {
+                match scanner.next(&mut self.input) {
+                    Ok(Some(RequestEvent::Head(head))) => self.command = Some(self.begin(&head).await?),
+                    Ok(Some(RequestEvent::Body { bytes, last })) => self.pass(&bytes, last).await,
+                    Ok(None) if self.is_sending => break,
+                    Ok(None) => return Ok(()),
+                    Err(error) => return self.close_with(&format!("-ERR {error}\r\n")).await,
+                }
+            }
+            if !self.read().await? {
+                return self.close_with("").await;
+            }
+        }
+    }
+
+    async fn close_with(&mut self, last: &str) -> io::Result<()> {
+        close_with(&self.common.env, &mut self.client, last.as_bytes()).await;
+        Ok(())
+    }
+
+    /// Answers a command here, or prepares the server's connection for it.
+    async fn begin(&mut self, head: &RequestHead) -> io::Result<Command> {
+        let kind = Kind::of(head, &self.common.reads.borrow());
+        let own_reply = match kind {
+            Kind::Refused => {
+                // A line end in the name would make a second reply of the rest.
+                let name = String::from_utf8_lossy(head.name()).replace(['\r', '\n'], " ");
+                Some(format!(
+                    "-ERR '{name}' is no read, and this port is for reads of a replica"
+                ))
+            }
+            Kind::Mode => Some("+OK".to_owned()),
+            Kind::Subscribe => self.wait_until_fresh().await.map(|why| format!("-{why}")),
+            Kind::Read | Kind::OfConnection | Kind::Unsubscribe => None,
+        };
+        if let Some(line) = own_reply {
+            self.client.write_all(format!("{line}\r\n").as_bytes()).await?;
+            return Ok(Command::Dropped);
+        }
+        if self.server.is_none() {
+            self.server = Some(Server::connect(self.common).await?);
+        }
+        let mut before = BytesMut::new();
+        self.replies.awaited = match kind {
+            Kind::Read => {
+                encode_command(&[b"INFO", b"replication"], &mut before);
+                Awaited::Info
+            }
+            Kind::OfConnection if self.subscription.is_none() => Awaited::Reply,
+            _ => Awaited::Marker,
+        };
+        Ok(Command::Passed(before))
+    }
+
+    /// Waits until the server has caught up, or returns why it has not. Few libraries subscribe again after an error.
+    async fn wait_until_fresh(&mut self) -> Option<String> {
+        if self.subscription.is_some() {
+            return None;
+        }
+        let mut verdicts = self.common.verdicts.subscribe();
+        let until = self.common.env.now().plus(RELEASE_DEADLINE);
+        while verdicts.changed().await.is_ok() {
+            let Verdict { refusal, closings } = verdicts.borrow_and_update().clone();
+            match refusal {
+                Some(why) if why == IS_MASTER || self.common.env.now() >= until => return Some(why),
+                Some(_) => {}
+                None => {
+                    self.subscription = Some((verdicts, closings));
+                    break;
+                }
+            }
+        }
+        None
+    }
+
+    /// Passes on the next bytes of the command.
+    async fn pass(&mut self, bytes: &[u8], is_last: bool) {
+        if let (Some(Command::Passed(before)), Some(server)) = (&mut self.command, &mut self.server) {
+            // In one write, so that no other command comes between `INFO` and a read.
+            let mut all = before.split();
+            all.extend_from_slice(bytes);
+            if is_last && self.replies.awaited == Awaited::Marker {
+                encode_command(&[self.common.marker.as_bytes()], &mut all);
+            }
+            // A server closes the connection after it has refused a long argument. The next read finds its error, and the end.
+            let _ = server.conn.write_all(&all).await;
+        }
+        if is_last {
+            self.command = None;
+        }
+    }
+
+    /// Waits for bytes from either side, and delivers the server's. Returns false if the connection must end.
+    async fn read(&mut self) -> io::Result<bool> {
+        let env = &self.common.env;
+        let is_unwanted = self.replies.awaited == Awaited::Discarded || !self.is_sending;
+        let unwanted_since = is_unwanted.then(|| self.unwanted_since.unwrap_or_else(|| env.now()));
+        self.unwanted_since = unwanted_since.filter(|_| self.command.is_none());
+        let may_read =
+            self.is_sending && (self.command.is_some() || self.input.len() < REQUEST_HOLD_BYTES_MAX);
+        self.input.reserve(CLIENT_READ_BYTES_MIN);
+        let from_server = async {
+            let Some(server) = &mut self.server else {
+                return pending().await;
+            };
+            server.input.reserve(CLIENT_READ_BYTES_MIN);
+            let read = server.conn.read_buf(&mut server.input).await;
+            read.is_ok_and(|n| n > 0).then_some(server)
+        };
+        let closing = async {
+            let Some((verdicts, closings)) = &mut self.subscription else {
+                return pending().await;
+            };
+            drop(verdicts.wait_for(|verdict| verdict.closings != *closings).await);
+        };
+        let unwanted = async {
+            let Some(since) = self.unwanted_since else {
+                return pending().await;
+            };
+            env.sleep_until(since.plus(UNWANTED_MAX)).await;
+        };
+        tokio::select! {
+            biased;
+            () = closing => return Ok(false),
+            server = from_server => {
+                let Some(Server { input, run_id, .. }) = server else { return Ok(false) };
+                let mut output = BytesMut::new();
+                self.replies.take(input, &mut output, |said| self.common.freshness.refuses(*run_id, said))?;
+                self.client.write_all(&output).await?;
+            }
+            read = self.client.read_buf(&mut self.input), if may_read => self.is_sending = read? > 0,
+            () = unwanted => return Ok(false),
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,157 @@
+//! Picks a client's replies from the server's bytes on the stale-reads port. Pure.
+//!
+//! One command is under way at a time. The proxy adds commands of its own, and removes their replies:
+//!
+//! | the client sends | the server gets | why |
+//! |---|---|---|
+//! | a read | `INFO replication`, then the read | The offset decides whether the read's reply is shown |
+//! | a command with any number of replies | that command, then an unknown command: the *marker* | The marker's error ends the replies |
+//!
+//! Messages pass at any time. In RESP3 they are pushes. In RESP2 they are arrays, and a subscriber gets only errors to its reads.
+
+use bytes::BytesMut;
+use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
+use std::io;
+
+/// How a server refuses `INFO` from a subscriber in RESP2.
+const IS_SUBSCRIBED: &str = "ERR Can't execute 'info'";
+
+/// The reply that comes next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Awaited {
+    #[default]
+    Nothing,
+    /// The reply to the proxy's `INFO`, and then the reply to a read.
+    Info,
+    Reply,
+    /// A reply that the client does not get, because the server is stale.
+    Discarded,
+    /// The error for a subscriber's read in RESP2.
+    Error,
+    Marker,
+}
+
+/// The state of one server connection.
+#[derive(Debug)]
+pub(super) struct Replies {
+    pub(super) awaited: Awaited,
+    marker: String,
+    scanner: ReplyScanner,
+    /// While a frame passes in pieces: whether it is the awaited reply.
+    within: Option<bool>,
+}
+
+impl Replies {
+    pub(super) fn new(marker: String) -> Self {
+        Replies {
+            awaited: Awaited::Nothing,
+            marker,
+            scanner: ReplyScanner::new(),
+            within: None,
+        }
+    }
+
+    /// Whether the next command may begin.
+    pub(super) fn is_idle(&self) -> bool {
+        self.awaited == Awaited::Nothing && self.within.is_none()
+    }
+
+    /// Moves the client's part of `input` to `output`. `refuses` judges the reply to `INFO`.
+    pub(super) fn take(
+        &mut self,
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+        refuses: impl Fn(&Value) -> Option<String>,
+    ) -> io::Result<()> {
+        while let Some(&first) = input.first() {
+            let is_awaited = self.within.unwrap_or(match self.awaited {
+                Awaited::Nothing => false,
+                Awaited::Info | Awaited::Error => !matches!(first, b'>' | b'*'),
+                Awaited::Reply | Awaited::Discarded => first != b'>',
+                Awaited::Marker => first == b'-',
+            });
+            if is_awaited && matches!(self.awaited, Awaited::Info | Awaited::Marker) {
+                let Some((value, end)) = parse_frame(input).map_err(io::Error::other)? else {
+                    break;
+                };
+                self.take_own(&value, &input.split_to(end), output, &refuses);
+                continue;
+            }
+            let end = self.scanner.next_frame(input).map_err(io::Error::other)?;
+            let piece = input.split_to(end.map_or(input.len(), |frame| frame.end));
+            if !(is_awaited && self.awaited == Awaited::Discarded) {
+                output.extend_from_slice(&piece);
+            }
+            self.within = end.is_none().then_some(is_awaited);
+            if is_awaited && end.is_some() {
+                self.awaited = Awaited::Nothing;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the reply to `INFO`, or an error that may be the marker's.
+    fn take_own(
+        &mut self,
+        value: &Value,
+        frame: &[u8],
+        output: &mut BytesMut,
+        refuses: impl Fn(&Value) -> Option<String>,
+    ) {
+        let error = value.as_error().unwrap_or_default();
+        self.awaited = match self.awaited {
+            Awaited::Marker if error.contains(&self.marker) => Awaited::Nothing,
+            Awaited::Marker => return output.extend_from_slice(frame),
+            _ if error.starts_with(IS_SUBSCRIBED) => Awaited::Error,
+            _ => refuses(value).map_or(Awaited::Reply, |why| {
+                output.extend_from_slice(format!("-{why}\r\n").as_bytes());
+                Awaited::Discarded
+            }),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_gets_its_replies_and_messages_however_the_bytes_are_split() {
+        let (message, push) = ("*1\r\n$1\r\nm\r\n", ">1\r\n$1\r\nm\r\n");
+        for (awaited, sent, shown) in [
+            (
+                Awaited::Info,
+                "$3\r\nnew\r\n*1\r\n:1\r\n".to_owned(),
+                "*1\r\n:1\r\n".to_owned(),
+            ),
+            (
+                Awaited::Info,
+                format!("{push}$3\r\nold\r\n{push}*1\r\n:1\r\n{push}"),
+                format!("{push}-STALE\r\n{push}{push}"),
+            ),
+            (
+                Awaited::Info,
+                format!("{message}-{IS_SUBSCRIBED}\r\n{message}-ERR get\r\n"),
+                format!("{message}{message}-ERR get\r\n"),
+            ),
+            (
+                Awaited::Marker,
+                format!("{message}-NOPERM\r\n-ERR unknown command 'END'\r\n{message}"),
+                format!("{message}-NOPERM\r\n{message}"),
+            ),
+        ] {
+            for size in 1..=sent.len() {
+                let mut replies = Replies::new("END".to_owned());
+                replies.awaited = awaited;
+                let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+                for piece in sent.as_bytes().chunks(size) {
+                    input.extend_from_slice(piece);
+                    let refuses = |said: &Value| (said.as_str() != Some("new")).then(|| "STALE".to_owned());
+                    replies.take(&mut input, &mut output, refuses).unwrap();
+                }
+                assert_eq!(output, shown.as_bytes(), "in pieces of {size}");
+                assert!(replies.is_idle());
+            }
+        }
+    }
+}

@@ -41,6 +41,12 @@ cells:
   enabled: true
   # One serves, the others stand by.
   count: 2
+  # The Secret whose key `password` the servers and replays require. The value must not end in a newline.
+  # Without it, every pod of the cluster may use the data, and `redoubt status` warns.
+  passwordSecret: ""
+  # true lets the proxy see that its server has stopped, so a standby takes over within 5 s instead of 22 s.
+  # The server can then read the files of the other containers, including the cell's certificate.
+  shareProcessNamespace: false
   # For the server's own dataset, for one that is made into a new base, and for one that is kept after a failure.
   storage: 20Gi
   storageClass: ""

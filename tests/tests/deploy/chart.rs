@@ -8,9 +8,11 @@ use serde_json::Value;
 use std::process::Command;
 
 const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
+/// The password, as the test machine's shell reads it.
+const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
 /// Values that take the other branches of the templates.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
-    journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
 
@@ -74,14 +76,17 @@ fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
         };
         (volume, text(&mount["mountPath"]).to_owned())
     };
-    // The one variable without a value is the pod's name.
+    // The commands below get the password from its file, so the only variable that needs a value here is the pod's name.
     let variable = |v: &Value| format!("{}={}", text(&v["name"]), v["value"].as_str().unwrap_or(&name));
     let container = |container: &Value| {
         let words: Vec<_> = each(&container["command"]).map(text).collect();
         Container {
             host: host.clone(),
             is_root: spec["securityContext"]["runAsNonRoot"] != true,
-            command: words.join(" ").replace("$(POD)", &name),
+            command: words
+                .join(" ")
+                .replace("$(POD)", &name)
+                .replace("$(PASSWORD)", PASSWORD),
             variables: each(&container["env"]).map(variable).collect(),
             mounts: each(&container["volumeMounts"]).map(mount).collect(),
         }
@@ -120,5 +125,14 @@ async fn its_pods_make_a_cluster_with_tls() {
             "install -D -g redoubt -m 440 -t /volumes/{name} {dir}/*"
         ));
     }
-    engine.serves("sleep").await;
+    engine
+        .serves("sleep", &format!("--no-auth-warning -a {PASSWORD}"))
+        .await;
+    let cell = "redoubt-cells-0.redoubt-cells.default.svc.cluster.local";
+    for port in [6379, 7301] {
+        let (_, said) = engine
+            .machine
+            .attempt(&format!("redis-cli -h {cell} -p {port} ping"));
+        assert!(said.contains("NOAUTH"), "port {port}: {said}");
+    }
 }

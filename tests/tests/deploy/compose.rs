@@ -60,5 +60,5 @@ async fn its_services_make_a_cluster_with_tls() {
     for _ in 0..2 {
         engine.complete("sh -c 'redoubt certs", "");
     }
-    engine.serves("redoubt bootstrap").await;
+    engine.serves("redoubt bootstrap", "").await;
 }

@@ -139,7 +139,8 @@ impl Engine {
     }
 
     /// Checks all arguments, starts the cluster, and writes through each cell. `redoubt` runs in the container of the program `admin`.
-    pub(super) async fn serves(&self, admin: &str) {
+    /// `login` holds further arguments for redis-cli.
+    pub(super) async fn serves(&self, admin: &str, login: &str) {
         self.machine.write("/etc/empty.toml", "");
         for program in SERVICES {
             self.complete(program, "--config /etc/empty.toml --check-config");
@@ -157,7 +158,10 @@ impl Engine {
         let proxies = self.running("redoubt-proxy");
         let counted: Vec<_> = proxies
             .iter()
-            .map(|proxy| self.machine.run(&format!("redis-cli -h {} incr n", proxy.host)))
+            .map(|proxy| {
+                self.machine
+                    .run(&format!("redis-cli {login} -h {} incr n", proxy.host))
+            })
             .collect();
         assert_eq!(counted, ["1", "2"]);
         self.machine.run(&as_admin("redoubt compact"));

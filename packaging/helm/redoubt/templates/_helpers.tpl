@@ -102,3 +102,11 @@ volumes:
       defaultMode: 0440
 {{- end -}}
 {{- end -}}
+
+{{- define "redoubt.passwordMount" -}}
+{{- if .Values.cells.passwordSecret -}}
+- name: password
+  mountPath: /etc/redoubt/secret
+  readOnly: true
+{{- end -}}
+{{- end -}}

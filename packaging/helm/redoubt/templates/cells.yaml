@@ -78,7 +78,19 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       automountServiceAccountToken: false
+      {{- if .Values.cells.shareProcessNamespace }}
+      shareProcessNamespace: true
+      {{- end }}
       {{- include "redoubt.tlsVolumes" (dict "root" . "role" "cell") | nindent 6 }}
+      {{- with .Values.cells.passwordSecret }}
+      {{- if not $.Values.tls.enabled }}
+      volumes:
+      {{- end }}
+        - name: password
+          secret:
+            secretName: {{ . }}
+            defaultMode: 0440
+      {{- end }}
       securityContext:
         {{- include "redoubt.podSecurity" . | nindent 8 }}
       affinity:
@@ -102,6 +114,10 @@ spec:
             - --listen=127.0.0.1:7301
             - --endpoints={{ include "redoubt.endpoints" . }}
             - --compact-dir=/var/lib/redoubt
+            {{- if .Values.cells.passwordSecret }}
+            - --listen-password-file=/etc/redoubt/secret/password
+            - --replica-password-file=/etc/redoubt/secret/password
+            {{- end }}
             {{- with .Values.cells.replay.args }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -114,6 +130,7 @@ spec:
               mountPath: /var/lib/redoubt
               subPath: replay
             {{- include "redoubt.tlsMount" . | nindent 12 }}
+            {{- include "redoubt.passwordMount" . | nindent 12 }}
           {{- with .Values.cells.replay.envFrom }}
           envFrom:
             {{- toYaml . | nindent 12 }}
@@ -121,6 +138,14 @@ spec:
         - name: server
           restartPolicy: Always
           image: {{ .Values.cells.server.image }}
+          {{- with .Values.cells.passwordSecret }}
+          env:
+            - name: PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ . }}
+                  key: password
+          {{- end }}
           command:
             - {{ .Values.cells.server.command }}
             - --port
@@ -134,6 +159,13 @@ spec:
             - "no"
             - --dir
             - /data
+            {{- if .Values.cells.passwordSecret }}
+            # The server removes its arguments from the process list when it starts.
+            - --requirepass
+            - $(PASSWORD)
+            - --masterauth
+            - $(PASSWORD)
+            {{- end }}
             {{- range .Values.cells.server.args }}
             - {{ . | quote }}
             {{- end }}
@@ -168,6 +200,9 @@ spec:
             - --endpoints={{ include "redoubt.endpoints" . }}
             - --metrics=0.0.0.0:9121
             - --aside-dir=/var/lib/redoubt
+            {{- if .Values.cells.passwordSecret }}
+            - --upstream-password-file=/etc/redoubt/secret/password
+            {{- end }}
             {{- with .Values.cells.proxy.args }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -199,6 +234,7 @@ spec:
               mountPath: /var/lib/redoubt
               subPath: proxy
             {{- include "redoubt.tlsMount" . | nindent 12 }}
+            {{- include "redoubt.passwordMount" . | nindent 12 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -75,6 +75,7 @@ pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
         stale_reads: c.stale_reads.clone(),
+        warnings: c.warnings.clone(),
     })
 }
 
@@ -90,6 +91,7 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
         stale_reads: c.stale_reads.clone(),
+        warnings: c.warnings.clone(),
     }
 }
 

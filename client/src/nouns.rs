@@ -89,6 +89,8 @@ pub struct Cell {
     pub sentinel: String,
     /// Its stale-reads port, `host:port`; empty if it has none that other hosts can reach.
     pub stale_reads: String,
+    /// Its unsafe settings, and other problems that don't keep it from serving. A sentence each.
+    pub warnings: Vec<String>,
 }
 
 impl Cell {

@@ -12,7 +12,7 @@ use redoubt_env::net::{Net, UNIX, host_of, is_loopback};
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::CLIENT_CONNECTION_RATE_MAX;
 use redoubt_types::limits::{
-    LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, RELEASE_DEADLINE, UNCOMMITTED_BYTES_MAX,
+    LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, RELEASE_DEADLINE, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
 };
 use redoubt_types::{ClusterId, JournalName, ParseIdError};
 use std::fmt;
@@ -114,7 +114,7 @@ pub struct Config {
     pub peer_listen: Option<String>,
 
     /// The cell's name, shown by `redoubt status`.
-    #[arg(long, default_value = "cell-1", env = "REDOUBT_NAME")]
+    #[arg(long, default_value = "cell-1", value_parser = parse_name, env = "REDOUBT_NAME")]
     pub name: String,
 
     /// Directory for an RDB copy of a former master that holds writes the journal lacks. Those writes were never acknowledged, and
@@ -144,6 +144,7 @@ pub struct Config {
         long,
         value_name = "NAME",
         default_value = "mymaster",
+        value_parser = parse_name,
         env = "REDOUBT_SENTINEL_MASTER"
     )]
     pub sentinel_master: String,
@@ -194,6 +195,10 @@ pub struct Config {
     #[arg(long, default_value_t = 9_900)]
     pub clients_max: usize,
 
+    /// Memory for the unread replies of all clients. Beyond it, the proxy closes the client that has the most.
+    #[arg(long, default_value_t = REPLY_BYTES_MAX as u64, value_parser = bytes(clap::value_parser!(u64).range(1_048_576..)))]
+    pub reply_bytes_max: u64,
+
     /// Threads that serve clients. The default is the number of cores, up to 8.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: Option<u32>,
@@ -241,6 +246,14 @@ fn parse_upstream(text: &str) -> Result<String, String> {
         return Err("an address takes no login; use --upstream-user and --upstream-password-file".to_owned());
     }
     Ok(address)
+}
+
+/// Names reach terminals, and the journal separates a cell's name from its address by a control character.
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    match text.contains(char::is_control) {
+        true => Err("a name must not contain control characters"),
+        false => Ok(text.to_owned()),
+    }
 }
 
 fn parse_journal(s: &str) -> Result<JournalName, ParseIdError> {
@@ -460,6 +473,21 @@ mod tests {
         );
         let bad = ["redoubt-proxy", "--endpoints", "a:1", "--lease-ms", "3"];
         assert!(Config::try_parse_from(bad).is_err());
+    }
+
+    #[test]
+    fn names_and_addresses_have_no_control_characters() {
+        for flag in [
+            "--name=a\nb",
+            "--name=\x1b[2J",
+            "--sentinel-master=a\r",
+            "--advertise=a\n:1",
+        ] {
+            assert!(
+                Config::try_parse_from(["redoubt-proxy", "--endpoints=a:1", flag]).is_err(),
+                "{flag:?}"
+            );
+        }
     }
 
     #[test]

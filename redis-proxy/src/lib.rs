@@ -146,7 +146,7 @@ async fn run_until(
     let told = Told {
         journal: config.journal.clone(),
         env: env.clone(),
-        places: Places::new(config.clients_max),
+        places: Places::new(config.clients_max).with_reply_bytes_max(config.reply_bytes_max as usize),
         serving: watched.clone(),
         sessions: Arc::default(),
     };
@@ -282,7 +282,8 @@ async fn describe(env: Env, mut serving: watch::Receiver<Option<Arc<Session>>>) 
 }
 
 async fn tell_metrics(env: &Env, place: &Place, told: Told, health: Health) -> Result<Task<()>, Error> {
-    let page = move || std::future::ready(told.page());
+    let seen = health.told.server.clone();
+    let page = move || std::future::ready(told.page(&seen.borrow().warnings));
     let more = move |path, query| health.clone().answer(path, query);
     let serving = redoubt_metrics::serve_with(env, place.clone(), page, more).await;
     serving.map_err(|source| Error::Listen {

@@ -1,5 +1,6 @@
 //! What monitoring reads of a proxy (docs/metrics.md lists it).
 
+use crate::cells::warnings::Warnings;
 use crate::client::places::Places;
 use crate::session::Session;
 use redoubt_env::Env;
@@ -22,7 +23,7 @@ pub(crate) struct Told {
 
 impl Told {
     /// What there is to tell now.
-    pub(crate) fn page(&self) -> Page {
+    pub(crate) fn page(&self, warnings: &Warnings) -> Page {
         let mut page = Page::of("redoubt_proxy");
         let session = self.serving.borrow().clone().filter(|s| s.ended().is_none());
         page.gauge("serving", "Whether clients are served", session.is_some());
@@ -30,6 +31,22 @@ impl Told {
             "clients",
             "Clients that are connected, served or not",
             self.places.taken(),
+        );
+        page.gauge(
+            "reply_bytes",
+            "Replies in memory that count against --reply-bytes-max",
+            self.places.reply_bytes(),
+        );
+        let settings = warnings.settings();
+        page.gauge(
+            "rdb_unreadable",
+            "Whether the server writes RDB files of a version that can't be compacted",
+            warnings.unreadable_rdb.is_some(),
+        );
+        page.gauges(
+            "unsafe",
+            "Whether this setting of the server is unsafe behind the proxy",
+            settings.map(|(name, is_unsafe)| (vec![("setting", name.to_owned())], is_unsafe.into())),
         );
         let begun = self.sessions.load(Ordering::Relaxed);
         page.counter("sessions", "Times that the server began to be served", begun);

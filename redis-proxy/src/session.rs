@@ -4,6 +4,7 @@
 //! link is no such change. The session knows no socket: clients, fence and capture hold it and ask whether
 //! it is over.
 
+use crate::append::lapse::Lapse;
 use crate::client::peers::Peers;
 use crate::client::presence::Presence;
 use crate::client::shared::Total;
@@ -82,6 +83,8 @@ pub struct Session {
     pub peers: Peers,
     /// The clients that it serves.
     pub(crate) presence: Presence,
+    /// When its lease last lapsed.
+    pub(crate) lapse: watch::Sender<Lapse>,
     /// Another cell is to take over: nobody comes in any more, and those who are there get their answers and are closed.
     leaving: watch::Sender<bool>,
     ended: watch::Sender<Option<EndReason>>,
@@ -121,6 +124,7 @@ impl Session {
             hold,
             pause: Pause::default(),
             presence: Presence::default(),
+            lapse: watch::Sender::default(),
             leaving: watch::Sender::new(false),
             ended: watch::Sender::new(None),
             tally: Mutex::default(),

@@ -5,11 +5,12 @@ mod clean_reads;
 #[allow(dead_code, reason = "the program `dedicated` uses the rest")]
 mod lab;
 mod path;
+mod unread;
 
 use lab::{A_WHILE, Client, Lab, Plan, SOON};
 use redoubt_env::planted::assert_catches;
 use redoubt_proxy::upstream::Control;
-use redoubt_types::limits::{GUEST_UNANSWERED_FIRST, SPARES_MAX};
+use redoubt_types::limits::SPARES_MAX;
 use std::time::Duration;
 
 const SHARED: bool = true;
@@ -449,45 +450,6 @@ async fn a_client_whose_commands_no_shared_connection_takes_keeps_its_own() {
     for _ in 0..40 {
         client.send("GET k\r\n").await;
         client.expect("$-1\r\n").await;
-    }
-}
-
-/// What this process has in memory, in bytes.
-fn memory() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|l| l.starts_with("VmRSS:")).unwrap();
-    let kb: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
-    kb * 1024
-}
-
-#[tokio::test]
-async fn a_pipeline_of_large_answers_takes_little_memory() {
-    const VALUE: usize = 10 * 1024 * 1024;
-    let lab = Lab::new().await;
-    lab.commit_ever();
-    let mut control = lab.server.control(&lab.env).await;
-    let value = vec![b'x'; VALUE];
-    let set: &[&[u8]] = &[b"SET", b"k", &value];
-    control.call(set, SOON).await.unwrap();
-    let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
-    let before = memory();
-    // 600 MB.
-    client.send("GET k\r\n".repeat(60)).await;
-    let mut most = 0;
-    for _ in 0..150 {
-        lab.env.sleep(Duration::from_millis(10)).await;
-        most = most.max(memory().saturating_sub(before));
-    }
-    println!("{} MB more in memory at most", most / 1024 / 1024);
-    // A buffer is doubled when it is full, and what it held is copied.
-    let bound = 3 * GUEST_UNANSWERED_FIRST * VALUE;
-    assert!(most < bound as u64, "{most} bytes, more than {bound}");
-    for _ in 0..20 {
-        client.expect(format!("${VALUE}\r\n")).await;
-        client.expect(&value).await;
-        client.expect("\r\n").await;
     }
 }
 

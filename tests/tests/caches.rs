@@ -8,7 +8,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(10);
 
 /// A reader that caches `key`, over RESP3.
-async fn caching(port: u16, key: &str) -> Raw {
+pub(crate) async fn caching(port: u16, key: &str) -> Raw {
     let mut reader = Raw::connect(port).await;
     reader.send(&[b"HELLO", b"3"]).await;
     reader.begins("%7\r\n", SOON).await;

@@ -1,6 +1,6 @@
 //! A former master is fed again, after its writes that the journal never had are saved.
 
-use redoubt_tests::{DevCluster, Options, Server, connect, eventually, stock, wait_equal};
+use redoubt_tests::{DevCluster, Options, Raw, Server, connect, eventually, stock, wait_equal};
 use rustix::process::Signal;
 use std::future::ready;
 use std::time::Duration;
@@ -101,6 +101,31 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
     assert!(!logs.contains("differs"), "{logs}");
 }
 
+/// Takes about 10 s, because a barrier waits 5 s before the release deadline begins to count.
+#[tokio::test]
+async fn a_master_that_computes_is_replaced_only_after_the_release_deadline() {
+    let cluster = DevCluster::start(Options {
+        cells: 2,
+        replicas: 0,
+        args: vec![("proxy", "--release-deadline-ms=1000".to_owned())],
+        ..Options::default()
+    })
+    .await;
+    run(cluster.port("proxy-1"), "CONFIG SET busy-reply-threshold 600000").await;
+    let proxy = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
+    let mut script = Raw::connect(cluster.port(&proxy)).await;
+    script.send(&[b"EVAL", b"while true do end", b"0"]).await;
+    let log = eventually("the end of the session", SOON, || async {
+        let log = cluster.log(&proxy);
+        log.contains("the session ended")
+            .then_some(log)
+            .ok_or("it serves")
+    })
+    .await;
+    cluster.kill(&proxy.replace("proxy", "master"));
+    assert!(log.contains("it has not answered for"), "{log}");
+}
+
 #[tokio::test]
 async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
     let cluster = DevCluster::start(Options {
@@ -125,7 +150,7 @@ async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
     })
     .await;
     let log = cluster.log(&proxy);
-    assert!(log.contains("it has not answered for"), "{log}");
+    assert!(log.contains("it neither answers nor uses CPU time"), "{log}");
     assert_eq!(
         run(cluster.port(&other), "INCR acknowledged").await,
         redis::Value::Int(2)

@@ -175,8 +175,11 @@ pub const GUEST_UNANSWERED_MAX: usize = 256;
 /// An answer larger than this gives its client a connection of its own, where the server is read no faster than the client
 /// takes what it gets.
 pub const GUEST_ANSWER_BYTES_MAX: usize = 64 * 1024;
-/// Answers for all clients of a shared connection at most, bytes: past that, whoever is owed most is closed. Twice the
-/// largest value, so that nobody is for reading one.
+/// The default budget for the unread replies of all of a proxy's clients, in bytes: half of the memory that a cell needs beside
+/// its server.
+pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The limit for all buffered replies, in bytes, including those that clients are reading. It is twice the largest value, so that a
+/// client can read such a value.
 pub const OUTBOXES_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// For how long nothing can be sent over a shared connection before it is looked what those who wait want to say: longer than
 /// an ordinary flight, short beside a person who wants to end a script.

@@ -42,6 +42,11 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
             }
         }
     }
+    for cell in &view.cells {
+        for warning in &cell.warnings {
+            text.push_str(&format!("\n {}: {warning}", cell.name));
+        }
+    }
     if !view.replicas.is_empty() {
         text.push_str("\n\n");
         text.push_str(&replicas(&view.replicas, columns));

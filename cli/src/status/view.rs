@@ -142,6 +142,8 @@ pub(crate) struct CellView {
     pub(crate) server: String,
     /// What is set otherwise on its server than on the writer's, and not carried by the journal.
     pub(crate) differs: Vec<String>,
+    /// Its unsafe settings and other problems.
+    pub(crate) warnings: Vec<String>,
     /// Age of what it told.
     pub(crate) age_ms: u64,
 }
@@ -363,6 +365,7 @@ fn cells(answered: &[&NodeStatus], view: &View) -> Vec<CellView> {
             unfit: Some(cell.unfit.clone()).filter(|why| !why.is_empty()),
             server: cell.server.clone(),
             differs: others.cloned().collect(),
+            warnings: cell.warnings.clone(),
             age_ms: ms(*age),
         }
     };

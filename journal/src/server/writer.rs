@@ -179,11 +179,17 @@ fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     within("cell.sentinel", &cell.sentinel, ADDRESS_BYTES_MAX)?;
     within("cell.server", &cell.server, NAME_BYTES_MAX)?;
     within("cell.unfit", &cell.unfit, SENTENCE_BYTES_MAX)?;
-    if cell.settings.len() > SETTINGS_MAX {
-        let why = format!("lists {}, at most {SETTINGS_MAX} are taken", cell.settings.len());
-        return Err(InvalidField::new("cell.settings", why));
+    within("cell.stale_reads", &cell.stale_reads, ADDRESS_BYTES_MAX)?;
+    for (field, list) in [
+        ("cell.settings", &cell.settings),
+        ("cell.warnings", &cell.warnings),
+    ] {
+        if list.len() > SETTINGS_MAX {
+            let why = format!("lists {}, at most {SETTINGS_MAX} are taken", list.len());
+            return Err(InvalidField::new(field, why));
+        }
+        list.iter()
+            .try_for_each(|s| within(field, s, SENTENCE_BYTES_MAX))?;
     }
-    cell.settings
-        .iter()
-        .try_for_each(|s| within("cell.settings", s, SENTENCE_BYTES_MAX))
+    Ok(())
 }

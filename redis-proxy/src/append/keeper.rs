@@ -61,6 +61,11 @@ impl LeaseKeeper {
         self.shared.lease.borrow().until()
     }
 
+    /// Follows the lease.
+    pub(crate) fn lease(&self) -> watch::Receiver<Lease> {
+        self.shared.lease.subscribe()
+    }
+
     /// An append that was newly committed has renewed the lease; it was sent at `sent_at`.
     pub fn renewed(&self, sent_at: BootTime) {
         self.shared.lease.send_modify(|lease| lease.renewed(sent_at));

@@ -6,6 +6,7 @@
 //! [`rounds`] asks a quorum where the lease is not believed.
 
 pub mod keeper;
+pub(crate) mod lapse;
 pub mod lease;
 pub mod rounds;
 

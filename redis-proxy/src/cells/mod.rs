@@ -9,6 +9,7 @@ mod port;
 pub(crate) mod report;
 pub(crate) mod sentinel;
 pub(crate) mod stale;
+pub(crate) mod warnings;
 pub mod whereabouts;
 
 use tokio::sync::watch;

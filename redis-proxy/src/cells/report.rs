@@ -1,6 +1,7 @@
 //! What this cell tells the journal's leader of itself, and whether it hears that it is to hand over.
 
 use super::Waits;
+use super::warnings::{Audit, Warnings};
 use super::whereabouts::Whereabouts;
 use crate::takeover::fitness::fitness_of;
 use crate::takeover::look::Look;
@@ -14,6 +15,8 @@ use tokio::sync::watch;
 
 /// How often the server is looked at, and the leader told.
 const EVERY: Duration = Duration::from_millis(500);
+/// A cell whose last report is older may be dead.
+pub(crate) const REPORT_LIFE: Duration = Duration::from_millis(2500);
 /// Every how many looks its settings are read and its stream is checked too: they hardly change.
 const SETTINGS_EVERY: u32 = 10;
 
@@ -30,6 +33,8 @@ pub(crate) struct Seen {
     pub(crate) offset: Offset,
     /// Why it can't take over; empty if it can.
     pub(crate) unfit: String,
+    /// The cell's warnings.
+    pub(crate) warnings: Warnings,
 }
 
 /// What tells of a cell.
@@ -37,6 +42,7 @@ pub(crate) struct Reporter {
     pub(crate) env: Env,
     pub(crate) client: Client,
     pub(crate) server: Server,
+    pub(crate) audit: Audit,
     pub(crate) me: HolderId,
     pub(crate) name: String,
     pub(crate) address: String,
@@ -116,6 +122,14 @@ impl Reporter {
             if is_due && looked.is_ok() {
                 settings = self.server.settings().await;
             }
+            // A server that loads refuses some of the questions.
+            if let Ok(Look { server, .. }) = &looked
+                && !server.loading
+                && (is_due || self.audit.is_new(server.run_id))
+            {
+                self.audit.run(&mut self.server, server.run_id).await;
+            }
+            let warnings = self.audit.warnings().clone();
             let (now, server) = match looked {
                 Ok(look) => {
                     let last = self.whereabouts.borrow().writer().cloned();
@@ -132,6 +146,7 @@ impl Reporter {
                         is_fed: !look.is_master() && look.replication.link_up,
                         offset: look.replication.offset,
                         unfit,
+                        warnings,
                     };
                     (now, fitness_of(&look).to_string())
                 }
@@ -140,6 +155,7 @@ impl Reporter {
                     (
                         Seen {
                             unfit,
+                            warnings,
                             ..Seen::default()
                         },
                         String::new(),
@@ -156,6 +172,7 @@ impl Reporter {
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
                 stale_reads: self.stale_reads.clone(),
+                warnings: now.warnings.sentences(),
             };
             seen.send_replace(now);
             let reported = self.client.report_cell(&cell, RPC_DEADLINE).await;

@@ -9,15 +9,19 @@
 //! server, reads the client: work that is under way goes before new work.
 
 mod reading;
+mod waiting;
 
+use super::budget::Charge;
 use super::replies::Replies;
 use super::requests::Requests;
 use super::shared::Names;
 use super::ties::PLAIN_STREAK;
 use super::turn::Turn;
-use crate::hold::Cache;
+use crate::append::lapse::Lapse;
+use crate::hold::{Cache, Round};
 use crate::pause;
 use crate::session::Session;
+use crate::watched::Watched;
 use bytes::{Buf, BufMut, BytesMut};
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::{Env, Timer, planted};
@@ -31,6 +35,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+/// A connection without replies frees a buffer that is larger than this.
+const IDLE_BUFFER_BYTES_MAX: usize = 4 * CLIENT_READ_BYTES_MIN;
+
 /// How a connection came to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
@@ -38,6 +45,8 @@ pub(super) enum Ended {
     Delivered,
     /// It is dropped as it is.
     Dropped(&'static str),
+    /// Its unread replies exceeded the memory budget.
+    Evicted,
     /// The client needs no connection of its own any more, and has had all its answers.
     Loose,
 }
@@ -100,6 +109,13 @@ pub(super) struct Connection {
     asking: Option<BoxFuture<'static, ()>>,
     /// Whether that was answered just now.
     has_asked: bool,
+    /// Whether the memory budget keeps the server from being read.
+    waits_for_budget: bool,
+    lapse: Watched<Lapse>,
+    /// When the client first got a reply after it asked for invalidations or messages.
+    listening_since: Option<BootTime>,
+    /// Whether the session counts this client among those with an uncommitted change of functions.
+    changes_functions: bool,
 }
 
 /// What the client's bytes are read for.
@@ -147,6 +163,10 @@ impl Connection {
         Connection {
             turn: Turn::new(Arc::clone(&session)),
             paused: pause::Watcher::new(Arc::clone(&session), env.clone()),
+            lapse: Watched::new(session.lapse.subscribe()),
+            waits_for_budget: false,
+            listening_since: None,
+            changes_functions: false,
             waits_since: None,
             heard_at: env.now(),
             env,
@@ -179,10 +199,15 @@ impl Connection {
     ///
     /// # Errors
     /// How it ended. What is returned else goes on being served.
-    pub(super) async fn run(mut self, drains: impl Future<Output = ()>) -> Result<Loose, Ended> {
+    pub(super) async fn run(
+        mut self,
+        charge: &mut Charge,
+        drains: impl Future<Output = ()>,
+    ) -> Result<Loose, Ended> {
         let session = Arc::clone(&self.session);
         let mut drains = pin!(drains);
         let mut over = pin!(session.wait_end());
+        poll_fn(|cx| Poll::Ready(charge.wake_with(cx.waker()))).await;
         let ended = poll_fn(|cx| {
             if over.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Ended::Dropped("the session is over"));
@@ -190,7 +215,14 @@ impl Connection {
             if self.drain.is_none() && drains.as_mut().poll(cx).is_ready() {
                 self.begin_drain(cx);
             }
-            self.poll(cx)
+            if charge.is_evicted() {
+                return Poll::Ready(Ended::Evicted);
+            }
+            // The cache must know of each wake-up: see `Cache::waker`.
+            match self.cache.as_ref().map(|cache| cache.waker(cx.waker())) {
+                Some(waker) => self.poll(charge, &mut Context::from_waker(&waker)),
+                None => self.poll(charge, cx),
+            }
         })
         .await;
         match ended {
@@ -210,12 +242,12 @@ impl Connection {
                 drop(self.cache);
                 linger(&self.env, self.client).await;
             }
-            Ended::Dropped(_) => {}
+            Ended::Dropped(_) | Ended::Evicted => {}
         }
         Err(ended)
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(&mut self, charge: &mut Charge, cx: &mut Context<'_>) -> Poll<Ended> {
         if self.cache.is_some() && planted::held("pause_caching_clients") {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -223,9 +255,10 @@ impl Connection {
         // Before anything is asked of the hold, or a release in between would wake nobody.
         self.replies.waiter().register(cx.waker());
         // Before anything is read, which is then of that time or later.
-        let asked = self.cache.as_ref().map(|cache| cache.asked(cx.waker()));
+        let asked = self.cache.as_ref().map(|cache| cache.begin_turn());
         for round in 1.. {
             let mut progress = false;
+            self.waits_for_budget = charge.must_wait();
             for direction in [
                 Self::write_client,
                 Self::read_upstream,
@@ -238,22 +271,12 @@ impl Connection {
                     Step::Close(ended) => return Poll::Ready(ended),
                 }
             }
+            charge.set(self.replies.bytes(), 0, &self.env, || cx.waker().clone());
             if !progress {
-                if self.cache.is_none() && self.replies.has_invalidations() {
-                    // Another connection has them sent here.
-                    self.cache = Some(self.session.hold.cache());
+                if let Some(ended) = self.answer_round(asked, cx) {
+                    return Poll::Ready(ended);
                 }
-                if let Some(asked) = asked
-                    && self.pause_spreads.is_none()
-                    && self.replies.has_told(asked)
-                {
-                    // Another thread may have released an invalidation since the last write.
-                    match self.write_client(cx) {
-                        Step::Idle => self.cache.iter().for_each(|cache| cache.heard(asked)),
-                        Step::Progress => cx.waker().wake_by_ref(),
-                        Step::Close(ended) => return Poll::Ready(ended),
-                    }
-                }
+                self.replies.shrink(IDLE_BUFFER_BYTES_MAX);
                 if self.is_loose() {
                     return Poll::Ready(Ended::Loose);
                 }
@@ -264,8 +287,29 @@ impl Connection {
                 break;
             }
         }
+        if let Some(ended) = self.poll_lapse(cx) {
+            return Poll::Ready(ended);
+        }
         ready!(self.poll_deadline(cx));
         Poll::Ready(Ended::Dropped("it waited past the deadline"))
+    }
+
+    /// Reports whether a caching client has been sent its invalidations up to the round `asked`. The server has nothing more to read.
+    fn answer_round(&mut self, asked: Option<Round>, cx: &mut Context<'_>) -> Option<Ended> {
+        if self.cache.is_none() && self.replies.has_invalidations() {
+            // Another connection has them sent here.
+            self.cache = Some(self.session.hold.cache());
+        }
+        let asked = asked.filter(|asked| self.pause_spreads.is_none() && self.replies.has_told(*asked))?;
+        // Another thread may have released an invalidation since the last write.
+        match (self.write_client(cx), &self.cache) {
+            (Step::Idle, Some(cache)) if self.replies.has_invalidations() => cache.heard(asked),
+            (Step::Idle, Some(cache)) => cache.rest(asked),
+            (Step::Idle, None) => {}
+            (Step::Progress, _) => cx.waker().wake_by_ref(),
+            (Step::Close(ended), _) => return Some(ended),
+        }
+        None
     }
 
     /// Whether the client needs this connection no more, and nothing is under way on it.
@@ -290,6 +334,7 @@ impl Connection {
             return match Pin::new(&mut self.client).poll_write(cx, released) {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.replies.written(n);
+                    self.note_written();
                     Step::Progress
                 }
                 Poll::Ready(_) => Step::Close(Ended::Dropped("the client is gone")),
@@ -302,9 +347,23 @@ impl Connection {
         Step::Close(Ended::Delivered)
     }
 
+    /// Takes note that the client has got replies.
+    fn note_written(&mut self) {
+        if self.listening_since.is_none() && self.listens() {
+            self.listening_since = Some(self.env.now());
+        }
+        if self.changes_functions
+            && self.replies.is_empty()
+            && self.requests.is_settled(self.replies.answers())
+        {
+            self.changes_functions = false;
+            self.session.hold.end_function_change();
+        }
+    }
+
     /// Reads the server and holds what came.
     fn read_upstream(&mut self, cx: &mut Context<'_>) -> Step {
-        let room = self.replies.has_room() || planted::on("hold_without_bound");
+        let room = (self.replies.has_room() && !self.waits_for_budget) || planted::on("hold_without_bound");
         if !self.upstream_readable || !room {
             return Step::Idle;
         }

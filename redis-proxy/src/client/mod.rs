@@ -9,6 +9,7 @@
 //! (`wait` and `peers` for it),
 //! [`requests`] passes them on, [`replies`] holds what comes back (`monitor` leaves out the proxy's own of it), and `connection` moves the bytes.
 
+mod budget;
 mod connection;
 mod desk;
 pub mod faults;

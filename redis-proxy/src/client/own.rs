@@ -3,6 +3,7 @@
 //! Promises that a client that comes from a shared connection goes on behind its last command there, as whom it was there, and
 //! that nothing of a client has been read when it is told that there is no connection for it.
 
+use super::budget::warn_of_eviction;
 use super::connection::{Connection, Ended};
 use super::desk::{self, Desk};
 use super::protocol::{Protocol, version_of};
@@ -196,7 +197,7 @@ async fn serve_proven(
             return None;
         }
     };
-    match connection.run(leaves).await {
+    match connection.run(&mut permit.charge, leaves).await {
         Ok(loose) => Some(Arrival {
             conn: loose.client,
             peer,
@@ -210,6 +211,10 @@ async fn serve_proven(
         }),
         Err(Ended::Dropped(why)) => {
             tracing::debug!(peer, why, "client connection dropped");
+            None
+        }
+        Err(Ended::Evicted) => {
+            warn_of_eviction(common, &peer);
             None
         }
         Err(_) => None,

@@ -1,7 +1,9 @@
 //! How many clients there may be, and are.
 
+use super::budget::{Budget, Charge};
 use super::presence::{Presence, Present};
 use super::seats::Seat;
+use redoubt_types::limits::REPLY_BYTES_MAX;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -12,6 +14,8 @@ pub(super) struct Permit {
     _seat: Seat,
     /// Among those of the session that serves it, if one does.
     present: Option<Present>,
+    /// The memory that its replies take.
+    pub(super) charge: Charge,
 }
 
 impl Permit {
@@ -26,6 +30,7 @@ impl Permit {
 pub struct Places {
     free: Arc<Semaphore>,
     all: u32,
+    budget: Arc<Budget>,
 }
 
 impl Places {
@@ -35,7 +40,20 @@ impl Places {
         Places {
             free: Arc::new(Semaphore::new(all as usize)),
             all,
+            budget: Budget::new(REPLY_BYTES_MAX),
         }
+    }
+
+    /// Sets the memory budget for the replies of all clients.
+    #[must_use]
+    pub fn with_reply_bytes_max(self, bytes_max: usize) -> Self {
+        let budget = Budget::new(bytes_max);
+        Places { budget, ..self }
+    }
+
+    /// The bytes of replies that count against that budget.
+    pub fn reply_bytes(&self) -> u64 {
+        self.budget.used() as u64
     }
 
     /// How many are taken.
@@ -50,6 +68,7 @@ impl Places {
             _place: place,
             _seat: seat,
             present: None,
+            charge: Charge::new(Arc::clone(&self.budget)),
         })
     }
 

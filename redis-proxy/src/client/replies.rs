@@ -225,6 +225,9 @@ impl Replies {
                 .or_else(|| invalidation(bytes, frame.is_push()));
             answered.changes &= has_caches && invalidates.is_none();
             answered.reveals_nothing &= !std::mem::take(&mut self.within);
+            if answered.reveals_nothing && is_function_stats(bytes) {
+                answered.reveals_nothing = self.waiter.functions_are_committed();
+            }
             let kind = ReplyKind {
                 answered,
                 reads: None,
@@ -300,10 +303,27 @@ impl Replies {
         self.outbox.held_since()
     }
 
+    /// The bytes that were received and not written.
+    pub(super) fn bytes(&self) -> usize {
+        self.outbox.len()
+    }
+
+    /// Frees an empty buffer that is larger than `bytes_max`.
+    pub(super) fn shrink(&mut self, bytes_max: usize) {
+        self.outbox.shrink(bytes_max);
+    }
+
     /// Whether everything received has been written.
     pub fn is_empty(&self) -> bool {
         self.outbox.is_empty()
     }
+}
+
+/// Whether this answer, which shows no key, is to `FUNCTION STATS`. It counts the libraries, and names the running function.
+fn is_function_stats(answer: &[u8]) -> bool {
+    answer
+        .get(4..)
+        .is_some_and(|rest| rest.starts_with(b"$14\r\nrunning_script\r\n"))
 }
 
 /// Whether a frame that begins with these bytes is an invalidation.

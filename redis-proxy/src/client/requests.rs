@@ -7,6 +7,8 @@
 //! something that the server would let the same clients do. Promises that no byte of a command leaves before its head was inspected.
 //! Must not know a socket.
 
+mod kinds;
+
 use super::inspect::{RefusalCode, Verdict, inspect, names_set_repl};
 use super::peers::Peers;
 use super::protocol::{Hello, hello};
@@ -18,6 +20,7 @@ use super::wait::Wait;
 use crate::hold::{Asked, ServerCommands, ServerIs};
 use crate::pause::Writes;
 use bytes::{BufMut, BytesMut};
+use kinds::{Answering, answering, begins_to_cache, changes_functions, subscribes};
 use redoubt_env::planted;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
@@ -124,6 +127,10 @@ pub struct Requests {
     server: Option<Arc<ServerCommands>>,
     /// What was asked of the server since that was last taken.
     asked: Vec<Asked>,
+    /// Whether the client has ever asked for messages.
+    has_subscribed: bool,
+    /// Whether a command that changes functions was passed on since that was last taken.
+    changes_functions: bool,
 }
 
 impl Requests {
@@ -157,6 +164,8 @@ impl Requests {
             skips: false,
             server: None,
             asked: Vec::new(),
+            has_subscribed: false,
+            changes_functions: false,
         }
     }
 
@@ -250,6 +259,25 @@ impl Requests {
         (!self.uncountable && !blocked).then_some(self.whole)
     }
 
+    /// Whether a blocking command is unanswered after `answers` answers.
+    pub(super) fn is_blocked(&self, answers: u64) -> bool {
+        answers < self.waits_until
+    }
+
+    /// Whether the server has executed every command after `answers` answers.
+    pub(super) fn is_settled(&self, answers: u64) -> bool {
+        !self.uncountable && self.multi.is_none() && answers >= self.commands
+    }
+
+    pub(super) fn has_subscribed(&self) -> bool {
+        self.has_subscribed
+    }
+
+    /// Whether a command that changes functions was passed on since the last call.
+    pub(super) fn take_function_change(&mut self) -> bool {
+        std::mem::take(&mut self.changes_functions)
+    }
+
     /// Whether something goes to the server when a pause is over, whatever the client sends.
     pub fn is_paused(&self) -> bool {
         self.paused.is_some()
@@ -296,6 +324,8 @@ impl Requests {
                     let asked = self.server.as_ref().map(|server| server.asked(&head));
                     self.asked.push(asked.unwrap_or(Asked::Anything));
                     passed.caches |= begins_to_cache(&head);
+                    self.has_subscribed |= subscribes(&head);
+                    self.changes_functions |= changes_functions(&head);
                     match answering(&head) {
                         Answering::AtOnce => {}
                         Answering::MayWait => self.waits_until = self.commands,
@@ -477,62 +507,6 @@ impl Requests {
         provoke(error, output);
         self.asked.push(Asked::NoData);
         Offence::LeftToServer
-    }
-}
-
-/// Whether a client is going to hear of changes to what it has read.
-fn begins_to_cache(head: &RequestHead) -> bool {
-    let to_channel = || {
-        head.args
-            .iter()
-            .skip(1)
-            .any(|channel| &channel[..] == b"__redis__:invalidate")
-    };
-    (head.is(0, "client") && head.is(1, "tracking")) || (head.is(0, "subscribe") && to_channel())
-}
-
-/// How a command is answered.
-enum Answering {
-    /// Once, when the server comes to it.
-    AtOnce,
-    /// Once, when something has happened.
-    MayWait,
-    /// Not once.
-    Otherwise,
-}
-
-fn answering(head: &RequestHead) -> Answering {
-    const WAIT: &[&str] = &[
-        "blmove",
-        "blmpop",
-        "blpop",
-        "brpop",
-        "brpoplpush",
-        "bzmpop",
-        "bzpopmax",
-        "bzpopmin",
-        "wait",
-        "waitaof",
-        "xread",
-        "xreadgroup",
-    ];
-    const OTHERWISE: &[&str] = &[
-        "monitor",
-        "psubscribe",
-        "punsubscribe",
-        "ssubscribe",
-        "subscribe",
-        "sunsubscribe",
-        "unsubscribe",
-    ];
-    let is = |word: &&str| head.is(0, word);
-    match () {
-        () if WAIT.iter().any(is) => Answering::MayWait,
-        () if OTHERWISE.iter().any(is) => Answering::Otherwise,
-        () if is(&"client") && head.is(1, "reply") => Answering::Otherwise,
-        // A debugger answers in its own way.
-        () if is(&"script") && head.is(1, "debug") => Answering::Otherwise,
-        () => Answering::AtOnce,
     }
 }
 

@@ -18,74 +18,98 @@
 //! other's answers thus. So a client counts as heard, too, if nothing but an answer that waits for this very round keeps its
 //! invalidations; both leave then.
 //!
+//! Most clients *rest*: their task has read everything, and waits. The runtime wakes such a task when bytes come, and that ends the
+//! rest. So a round asks only the clients that don't rest, and idle clients cost nothing.
+//!
 //! Must not know a connection or an answer.
 
 use futures_util::task::AtomicWaker;
 use redoubt_env::planted;
+use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::task::{Wake, Waker};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// How long the network is listened to before clients are asked: a timer is over only once what had come by then can be read.
 const LISTENS: Duration = Duration::from_millis(1);
-/// What that takes longer with each caching client, so that many of them don't keep the proxy busy with being asked.
-const LISTENS_EACH: Duration = Duration::from_micros(10);
+/// The server takes about that long to write to this many clients. While clients keep waking, the wait is repeated once for each
+/// such group.
+const CLIENTS_PER_LISTEN: usize = 200;
 
 /// A number of rounds; 0 before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Round(u64);
 
 /// All caching clients of a session.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Caches {
-    /// The last round that was begun.
-    begun: AtomicU64,
-    /// The last one that clients are asked about.
-    asked: AtomicU64,
-    /// The last one in which everybody was heard.
+    state: Mutex<State>,
+    /// The last round in which everybody was heard.
     heard: watch::Sender<Round>,
-    members: Mutex<Vec<Arc<Member>>>,
-    /// Copy of how many they are, for whoever asks with each answer.
+    /// The number of caching clients.
     count: AtomicUsize,
     changed: Notify,
 }
 
-#[derive(Debug)]
-struct Member {
-    heard: AtomicU64,
-    waker: AtomicWaker,
+#[derive(Debug, Default)]
+struct State {
+    /// The last round that was begun.
+    begun: Round,
+    /// The last round that clients are asked about.
+    asked: Round,
+    /// The clients that don't rest, by id, each with the last round in which it was heard.
+    active: BTreeMap<u64, (Round, Arc<Member>)>,
+    /// How often a resting client was woken.
+    wakes: u64,
+    next_id: u64,
 }
 
-impl Default for Caches {
-    fn default() -> Self {
-        Caches {
-            begun: AtomicU64::new(0),
-            asked: AtomicU64::new(0),
-            heard: watch::Sender::new(Round(0)),
-            members: Mutex::default(),
-            count: AtomicUsize::new(0),
-            changed: Notify::new(),
+#[derive(Debug)]
+struct Member {
+    id: u64,
+    caches: Arc<Caches>,
+    /// Whether it was woken since its turn began.
+    is_woken: AtomicBool,
+    /// Whether the client is gone. Changes under the lock of the state.
+    is_gone: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Wake for Member {
+    fn wake(self: Arc<Self>) {
+        // Before the lock: `Cache::rest` either sees this, or has finished.
+        self.is_woken.store(true, Ordering::SeqCst);
+        let mut state = self.caches.lock();
+        if !self.is_gone.load(Ordering::SeqCst) && !state.active.contains_key(&self.id) {
+            // It rested when the last round was asked about, so nothing had come for it.
+            let heard = state.asked;
+            state.active.insert(self.id, (heard, Arc::clone(&self)));
+            state.wakes += 1;
         }
+        drop(state);
+        self.task.wake();
     }
 }
 
 impl Caches {
     /// One more client caches.
     pub(super) fn join(self: &Arc<Self>) -> Cache {
-        let mut members = self.lock();
+        let mut state = self.lock();
         let member = Arc::new(Member {
-            heard: AtomicU64::new(self.begun.load(Ordering::SeqCst)),
-            waker: AtomicWaker::new(),
-        });
-        members.push(Arc::clone(&member));
-        self.count.store(members.len(), Ordering::SeqCst);
-        Cache {
+            id: state.next_id,
             caches: Arc::clone(self),
-            member,
-        }
+            is_woken: AtomicBool::new(true),
+            is_gone: AtomicBool::new(false),
+            task: AtomicWaker::new(),
+        });
+        state.next_id += 1;
+        let heard = state.begun;
+        state.active.insert(member.id, (heard, Arc::clone(&member)));
+        self.count.fetch_add(1, Ordering::SeqCst);
+        Cache { member }
     }
 
     /// Whether nobody caches. Who begins to does so before the server is told: a write that was answered before that concerns no cache.
@@ -95,14 +119,13 @@ impl Caches {
 
     /// Begins a round. One that has been heard already when nobody caches.
     pub(super) fn begin(&self) -> Round {
-        let members = self.lock();
-        if members.is_empty() || planted::on("caches_hear_when_they_may") {
+        if self.is_empty() || planted::on("caches_hear_when_they_may") {
             return Round(0);
         }
-        let round = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        drop(members);
+        let mut state = self.lock();
+        state.begun.0 += 1;
         self.changed.notify_one();
-        Round(round)
+        state.begun
     }
 
     /// The last round in which everybody was heard; the receiver tells of changes.
@@ -110,62 +133,65 @@ impl Caches {
         self.heard.subscribe()
     }
 
-    /// Goes on with the rounds, one step. Returns how long to wait before the next, `None` until something changes: see
-    /// [`Caches::changed`].
-    fn step(&self) -> Option<Duration> {
-        let members = self.lock();
-        let (begun, asked) = (
-            self.begun.load(Ordering::SeqCst),
-            self.asked.load(Ordering::SeqCst),
-        );
-        let heard = members.iter().map(|m| m.heard.load(Ordering::SeqCst)).min();
-        let heard = Round(heard.unwrap_or(begun));
+    /// Announces the rounds in which everybody was heard. Returns the last round that was begun, if clients must still be asked about it.
+    fn step(&self) -> Option<Round> {
+        let state = self.lock();
+        let of_resting = if self.is_empty() { state.begun } else { state.asked };
+        let heard = state
+            .active
+            .values()
+            .map(|(heard, _)| *heard)
+            .fold(of_resting, Round::min);
+        let unasked = (state.begun > of_resting).then_some(state.begun);
+        drop(state);
+        // Not under the lock: this may wake a caching client.
         self.heard
             .send_if_modified(|told| heard > *told && std::mem::replace(told, heard) != heard);
-        let waits = begun > asked && !members.is_empty();
-        waits.then(|| LISTENS + LISTENS_EACH * members.len() as u32)
+        unasked
     }
 
-    /// Asks everybody about all rounds up to `round`.
-    fn ask(&self, round: u64) {
-        self.asked.store(round, Ordering::SeqCst);
-        for member in self.lock().iter() {
-            member.waker.wake();
-        }
+    /// Asks the clients that don't rest about all rounds up to `round`.
+    fn ask(&self, round: Round) {
+        let mut state = self.lock();
+        state.asked = round;
+        state.active.values().for_each(|(_, member)| member.task.wake());
     }
 
     /// Runs the rounds for as long as it is polled.
     pub(super) async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
-            let begun = self.begun.load(Ordering::SeqCst);
-            match self.step() {
-                Some(listens) => {
-                    let mut listened = pin!(sleep(listens));
-                    loop {
-                        tokio::select! {
-                            biased;
-                            () = &mut listened => break,
-                            // What was heard meanwhile is told at once.
-                            () = self.changed.notified() => drop(self.step()),
-                        }
+            let Some(round) = self.step() else {
+                self.changed.notified().await;
+                continue;
+            };
+            for _ in 0..=self.count.load(Ordering::SeqCst) / CLIENTS_PER_LISTEN {
+                let wakes = self.lock().wakes;
+                let mut listened = pin!(sleep(LISTENS));
+                loop {
+                    tokio::select! {
+                        biased;
+                        () = &mut listened => break,
+                        // What was heard meanwhile is told at once.
+                        () = self.changed.notified() => drop(self.step()),
                     }
-                    // Those that have begun since have not listened for long enough.
-                    self.ask(begun);
                 }
-                None => self.changed.notified().await,
+                if self.lock().wakes == wakes {
+                    break;
+                }
             }
+            // Those that have begun since have not listened for long enough.
+            self.ask(round);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Member>>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// One client that caches, until it is dropped.
 #[derive(Debug)]
 pub struct Cache {
-    caches: Arc<Caches>,
     member: Arc<Member>,
 }
 
@@ -173,81 +199,64 @@ impl Cache {
     /// Has `waker` woken when the client is asked about a round. Returns the last one that it is asked about: what can be read
     /// from now on has come before it, or soon after.
     pub fn asked(&self, waker: &Waker) -> Round {
-        self.member.waker.register(waker);
-        Round(self.caches.asked.load(Ordering::SeqCst))
+        self.member.task.register(waker);
+        self.begin_turn()
+    }
+
+    /// Returns the waker for the client's connections. It ends the client's rest, and then wakes `task`.
+    pub(crate) fn waker(&self, task: &Waker) -> Waker {
+        self.member.task.register(task);
+        Waker::from(Arc::clone(&self.member))
+    }
+
+    /// The client's task is about to read. Returns the last round that the client is asked about.
+    pub(crate) fn begin_turn(&self) -> Round {
+        self.member.is_woken.store(false, Ordering::SeqCst);
+        self.member.caches.lock().asked
     }
 
     /// Since it was asked about `round`, everything that had come for the client was read, and no invalidation of that is kept
     /// back but by an answer that waits for that round, or by the client itself.
     pub fn heard(&self, round: Round) {
-        if self.member.heard.fetch_max(round.0, Ordering::SeqCst) < round.0 {
-            self.caches.changed.notify_one();
+        self.report(round, false);
+    }
+
+    /// As [`Cache::heard`], for a client that has no invalidation left and waits with [`Cache::waker`]. It counts as heard in every
+    /// round until it is woken.
+    pub(crate) fn rest(&self, round: Round) {
+        self.report(round, true);
+    }
+
+    fn report(&self, round: Round, may_rest: bool) {
+        let Member { id, caches, .. } = &*self.member;
+        let mut state = caches.lock();
+        let asked = state.asked;
+        // A turn that something else has caused can find an invalidation too.
+        let (heard, _) = state
+            .active
+            .entry(*id)
+            .or_insert_with(|| (asked, Arc::clone(&self.member)));
+        let was_awaited = *heard < asked;
+        *heard = round.max(*heard);
+        if may_rest && !self.member.is_woken.load(Ordering::SeqCst) {
+            state.active.remove(id);
+        }
+        if was_awaited {
+            caches.changed.notify_one();
         }
     }
 }
 
 impl Drop for Cache {
     fn drop(&mut self) {
-        let mut members = self.caches.lock();
-        members.retain(|m| !Arc::ptr_eq(m, &self.member));
-        self.caches.count.store(members.len(), Ordering::SeqCst);
-        drop(members);
-        self.caches.changed.notify_one();
+        let caches = &self.member.caches;
+        let mut state = caches.lock();
+        self.member.is_gone.store(true, Ordering::SeqCst);
+        state.active.remove(&self.member.id);
+        caches.count.fetch_sub(1, Ordering::SeqCst);
+        caches.changed.notify_one();
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn heard(caches: &Caches) -> Round {
-        caches.step();
-        *caches.heard().borrow()
-    }
-
-    #[test]
-    fn a_round_is_heard_when_everybody_was() {
-        let caches = Arc::new(Caches::default());
-        assert_eq!(caches.begin(), heard(&caches), "nobody caches");
-        let (one, other) = (caches.join(), caches.join());
-        let (first, second) = (caches.begin(), caches.begin());
-        assert!(heard(&caches) < first);
-        one.heard(second);
-        assert!(heard(&caches) < first);
-        other.heard(first);
-        assert_eq!(heard(&caches), first);
-        let late = caches.join();
-        assert_eq!(heard(&caches), first, "who comes later is not waited for");
-        drop(other);
-        assert_eq!(heard(&caches), second);
-        let third = caches.begin();
-        one.heard(third);
-        assert_eq!(heard(&caches), second);
-        drop((one, late));
-        assert_eq!(heard(&caches), third, "nobody caches any more");
-    }
-
-    #[tokio::test]
-    async fn who_caches_is_asked_once_the_network_was_listened_to() {
-        let caches = Arc::new(Caches::default());
-        let cache = caches.join();
-        let round = caches.begin();
-        let asked = std::future::poll_fn(|cx| {
-            let asked = cache.asked(cx.waker());
-            if asked == round {
-                std::task::Poll::Ready(())
-            } else {
-                std::task::Poll::Pending
-            }
-        });
-        let env = redoubt_env::Env::real();
-        let runs = caches.run(|d| env.sleep(d));
-        tokio::select! {
-            biased;
-            () = runs => {}
-            () = asked => {}
-        }
-        cache.heard(round);
-        assert_eq!(heard(&caches), round);
-    }
-}
+mod tests;

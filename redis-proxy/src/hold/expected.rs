@@ -104,6 +104,8 @@ impl ServerCommands {
                 Asked::NoData
             }
             () if (is("script") || is("function")) && head.is(1, "kill") => Asked::NoData,
+            // Its answer does show the functions: `Replies` holds it while a change of them is uncommitted.
+            () if is("function") && head.is(1, "stats") => Asked::NoData,
             () => match self.own.get(head.name(), None) {
                 Some(true) => Asked::Read,
                 Some(false) => Asked::Command,

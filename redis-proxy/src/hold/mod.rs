@@ -94,6 +94,8 @@ struct Shared {
     caches: Arc<Caches>,
     /// The end of the batches of which those have heard.
     told_end: AtomicU64,
+    /// The clients that have sent a change of the server's functions, and have not got its reply.
+    function_changes: AtomicU64,
 }
 
 struct State {
@@ -131,6 +133,7 @@ impl Hold {
                 free_at: AtomicU64::new(0),
                 caches: Arc::default(),
                 told_end: AtomicU64::new(0),
+                function_changes: AtomicU64::new(0),
             }),
         }
     }
@@ -201,6 +204,16 @@ impl Hold {
     /// A client begins to cache what it reads, until what is returned is dropped.
     pub fn cache(&self) -> Cache {
         self.shared.caches.join()
+    }
+
+    /// A client is about to send a command that changes the server's functions.
+    pub(crate) fn begin_function_change(&self) {
+        self.shared.function_changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// That client has got its replies. A client that leaves earlier stays counted, since its change may be executed at any time.
+    pub(crate) fn end_function_change(&self) {
+        self.shared.function_changes.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Lets clients that cache hear of writes, for as long as it is polled.

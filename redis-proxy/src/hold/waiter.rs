@@ -76,6 +76,11 @@ impl Waiter {
         !self.hold.shared.caches.is_empty()
     }
 
+    /// Whether the journal has committed every change of the server's functions.
+    pub(crate) fn functions_are_committed(&self) -> bool {
+        self.hold.shared.function_changes.load(Ordering::SeqCst) == 0
+    }
+
     /// Has `waker` woken at every release of a ticket of this client. To be called *before*
     /// [`Waiter::progress`], or a release between the two is missed.
     pub fn register(&self, waker: &Waker) {

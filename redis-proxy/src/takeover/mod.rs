@@ -17,17 +17,20 @@ pub use words::{Action, Attach, Event, Moment, Serving};
 
 use self::core::Takeover;
 use crate::append::keeper::LeaseKeeper;
+use crate::append::lapse::LapseWatch;
 use crate::append::lease::LeaseTerms;
 use crate::append::{Append, rounds};
 use crate::capture::buffer::{Bounds, DoubleBuffer};
 use crate::capture::link::Link;
 use crate::capture::{Capture, CaptureTerms};
 use crate::cells::report::{Reporter, Seen};
+use crate::cells::warnings::Audit;
 use crate::cells::whereabouts::{self, Whereabouts};
 use crate::cells::{Told, Waits, holder};
 use crate::config::{Config, Reads};
 use crate::hold::{Hold, Horizon};
 use crate::session::{EndReason, Session};
+use crate::upstream::stopped::StopWatch;
 use crate::upstream::{DEFAULT_USER, Upstream, fence, scripts, still};
 use perform::Performer;
 use redoubt_client::{AppendStart, Client, Grant};
@@ -63,6 +66,8 @@ pub struct Cell {
     whereabouts: watch::Sender<Whereabouts>,
     /// Why this cell does not.
     waits: watch::Sender<Waits>,
+    /// The last look at the server.
+    seen: watch::Sender<Seen>,
     /// The epoch that is to end for another cell.
     hand_over: watch::Sender<Option<Epoch>>,
     serving: watch::Sender<Option<Arc<Session>>>,
@@ -113,6 +118,7 @@ impl Cell {
             whereabouts: watch::Sender::new(Whereabouts::new(holder, reached_at.clone())),
             reached_at,
             waits: watch::Sender::default(),
+            seen: watch::Sender::default(),
             hand_over: watch::Sender::default(),
             serving,
             sessions,
@@ -128,7 +134,7 @@ impl Cell {
     /// Follows who writes, and tells the journal's leader of this cell, for as long as the tasks are kept.
     pub(crate) fn tell_others(&self) -> ([Task<()>; 3], Told) {
         let (whereabouts, waits) = (self.whereabouts.subscribe(), self.waits.subscribe());
-        let (seen, server) = watch::channel(Seen::default());
+        let (seen, server) = (self.seen.clone(), self.seen.subscribe());
         let follows = whereabouts::follow(self.client.clone(), self.whereabouts.clone());
         let renewals =
             whereabouts::follow_renewals(self.env.clone(), self.client.clone(), self.whereabouts.clone());
@@ -136,6 +142,7 @@ impl Cell {
             env: self.env.clone(),
             client: self.client.clone(),
             server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
+            audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
             me: self.holder,
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),
@@ -344,6 +351,7 @@ impl Cell {
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
+        let _watches = self.watch(&session, &keeper);
         let start = AppendStart {
             epoch: grant.epoch,
             replid,
@@ -415,6 +423,27 @@ impl Cell {
         self.serving.send_replace(None);
         tracing::info!(epoch = %grant.epoch, %reason, "the session ended");
         reason
+    }
+
+    /// Watches the session's lease and its server, for as long as the tasks are kept.
+    fn watch(&self, session: &Arc<Session>, keeper: &LeaseKeeper) -> [Task<()>; 2] {
+        let lapse = LapseWatch {
+            env: self.env.clone(),
+            client: self.client.clone(),
+            endpoints: self.config.endpoints.clone(),
+            lease: keeper.lease(),
+            period: self.config.lease_renew_every(),
+        };
+        let stop = StopWatch {
+            env: self.env.clone(),
+            client: self.client.clone(),
+            me: self.holder,
+            seen: self.seen.subscribe(),
+        };
+        [
+            self.env.spawn(lapse.run(Arc::clone(session))),
+            self.env.spawn(stop.run(Arc::clone(session))),
+        ]
     }
 
     /// Logs what is done next; what is merely waited for, once.

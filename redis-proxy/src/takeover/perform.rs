@@ -196,7 +196,6 @@ impl Performer {
             Ok(()) => {
                 tracing::info!(%replid, at = %attach.at, overlap = attach.overlap, "captured");
                 self.link = Some(link);
-                self.server.warn_unless_folded().await;
                 Event::Captured(replid)
             }
             Err(e @ OverlapError::Differs { .. }) => Event::CaptureDiffers(e.to_string()),

@@ -116,7 +116,7 @@ impl Server {
     }
 
     /// What a parameter is set to.
-    async fn get(&mut self, name: &str) -> Result<String, ServerError> {
+    pub(crate) async fn get(&mut self, name: &str) -> Result<String, ServerError> {
         let answer = self
             .call("CONFIG GET", &[b"CONFIG", b"GET", name.as_bytes()])
             .await?;
@@ -144,14 +144,10 @@ impl Server {
         self.set("repl-backlog-ttl", "0").await
     }
 
-    /// Says so in the log when no base can be made of what the server holds (H24).
-    pub(crate) async fn warn_unless_folded(&mut self) {
-        // Whoever may not ask learns it from the first fold.
-        if let Ok(dump) = self.call("FUNCTION DUMP", &[b"FUNCTION", b"DUMP"]).await
-            && let Some(why) = not_to_be_folded(dump.as_bytes().unwrap_or_default())
-        {
-            tracing::warn!("{why}");
-        }
+    /// Why no base can be made of this server's data (H24). If the proxy's user may not ask, the first compaction tells.
+    pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
+        let dump = self.call("FUNCTION DUMP", &[b"FUNCTION", b"DUMP"]).await.ok()?;
+        not_to_be_folded(dump.as_bytes().unwrap_or_default())
     }
 
     /// Has the server write something to its stream that changes no data.

@@ -11,6 +11,7 @@ pub mod fence;
 mod prove;
 pub(crate) mod scripts;
 pub(crate) mod still;
+pub(crate) mod stopped;
 
 pub use access::{DEFAULT_USER, Login, Upstream};
 pub use control::Control;

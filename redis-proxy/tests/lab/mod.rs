@@ -21,7 +21,7 @@ use redoubt_proxy::hold::Hold;
 use redoubt_proxy::session::Session;
 use redoubt_proxy::upstream::fence;
 use redoubt_resp::info::{parse_replication, parse_server};
-use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::{Db, Epoch, HolderId, Offset, ReplId, RunId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,6 +60,7 @@ pub(crate) struct Plan {
     pub(crate) clean_reads: bool,
     pub(crate) own_max: usize,
     pub(crate) threads: usize,
+    pub(crate) reply_bytes_max: usize,
 }
 
 impl Default for Plan {
@@ -73,6 +74,7 @@ impl Default for Plan {
             fence_failing_max: Duration::from_secs(60),
             clean_reads: true,
             own_max: 1000,
+            reply_bytes_max: REPLY_BYTES_MAX,
             // Clients share a connection only within a thread.
             threads: if crate::SHARED { 1 } else { 3 },
         }
@@ -114,7 +116,7 @@ impl Lab {
         };
         // The only cell there is.
         let (_, whereabouts) = watch::channel(Whereabouts::new(HolderId::new(1).unwrap(), None));
-        let places = Places::new(plan.clients_max);
+        let places = Places::new(plan.clients_max).with_reply_bytes_max(plan.reply_bytes_max);
         let tasks = vec![env.spawn(client::serve(
             listener,
             (shown, whereabouts),

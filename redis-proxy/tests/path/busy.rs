@@ -12,11 +12,16 @@ async fn keep_busy(lab: &Lab) -> Client {
     script
         .send_as_it_is("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
         .await;
+    wait_until_busy(lab).await;
+    script
+}
+
+async fn wait_until_busy(lab: &Lab) {
     loop {
         let mut asks = lab.direct().await;
         asks.send_as_it_is("PING\r\n").await;
         if asks.line().await.starts_with("-BUSY") {
-            return script;
+            return;
         }
     }
 }
@@ -229,4 +234,47 @@ fn catches_a_script_that_is_believed() {
         "h25_a_script_that_has_written_and_says_that_the_server_is_busy_waits_for_its_commit",
         "h25_any_busy_is_the_servers",
     );
+}
+
+/// Loads an endless function through a client on database 9, and calls it past the proxy. Returns that client and the caller.
+async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [Client; 2]) {
+    let (mut client, mut loader, mut caller) = (lab.client().await, lab.client().await, lab.direct().await);
+    lab.commit_all().await;
+    client.send("SELECT 9\r\n").await;
+    client.expect("+OK\r\n").await;
+    let library = "#!lua name=l\nredis.register_function('endless', function() while true do end end)";
+    let load = format!(
+        "*3\r\n$8\r\nFUNCTION\r\n$4\r\nLOAD\r\n${}\r\n{library}\r\n",
+        library.len()
+    );
+    let before = lab.offset().await;
+    loader.send_as_it_is(load).await;
+    while lab.offset().await == before {}
+    if is_committed {
+        lab.commit_ever();
+        loader.expect("$1\r\nl\r\n").await;
+    }
+    caller.send_as_it_is("FCALL endless 0\r\n").await;
+    wait_until_busy(lab).await;
+    client.send("PING\r\n").await;
+    client.expect_busy().await;
+    (client, [loader, caller])
+}
+
+#[tokio::test]
+async fn function_stats_is_answered_while_a_function_keeps_the_server_busy() {
+    let lab = Lab::new().await;
+    let (mut client, _others) = keep_busy_with_a_function(&lab, true).await;
+    client.send("FUNCTION STATS\r\n").await;
+    client
+        .expect("*4\r\n$14\r\nrunning_script\r\n*6\r\n$4\r\nname\r\n$7\r\nendless\r\n")
+        .await;
+}
+
+#[tokio::test]
+async fn function_stats_shows_no_uncommitted_function() {
+    let lab = Lab::new().await;
+    let (mut client, _others) = keep_busy_with_a_function(&lab, false).await;
+    client.send("FUNCTION STATS\r\n").await;
+    client.expect_silence().await;
 }

@@ -3,6 +3,7 @@
 mod answers;
 
 use super::port;
+use super::report::REPORT_LIFE;
 use super::whereabouts::Whereabouts;
 use answers::{Answer, At, Known};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -15,14 +16,11 @@ use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, RPC_DEADLINE};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 /// Connections at most: each client of an application keeps one or two.
 const CONNECTIONS_MAX: usize = 4096;
-/// A cell whose last report is older is not listed as a replica. Cells report twice a second.
-const REPORT_LIFE: Duration = Duration::from_millis(2500);
 /// What is told when another cell serves.
 const SWITCH: &str = "+switch-master";
 

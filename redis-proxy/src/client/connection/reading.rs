@@ -204,6 +204,9 @@ impl Connection {
         if passed.caches && self.cache.is_none() {
             self.cache = Some(self.session.hold.cache());
         }
+        if self.requests.take_function_change() && !std::mem::replace(&mut self.changes_functions, true) {
+            self.session.hold.begin_function_change();
+        }
         if passed.monitor {
             let own_logins = self.session.upstream.login().is_some();
             self.replies.expect_monitor(own_logins);

@@ -50,6 +50,11 @@ impl Allowance {
         unanswered < self.window && kept.saturating_add(expected) < CLIENT_HELD_BYTES_MAX
     }
 
+    /// The size of the largest of its recent answers.
+    pub(super) fn largest(&self) -> usize {
+        self.largest
+    }
+
     /// Whether its answers are too large to be kept until a whole flight's are there.
     pub(super) fn is_exceeded(&self) -> bool {
         self.largest > GUEST_ANSWER_BYTES_MAX

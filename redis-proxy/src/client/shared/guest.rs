@@ -16,10 +16,12 @@ use crate::hold::keyed::Keyed;
 use crate::hold::{Outbox, ReadKeys, runs_script};
 use crate::pause::Writes;
 use bytes::{Bytes, BytesMut};
+use redoubt_env::Env;
 use redoubt_env::net::Conn;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_types::BootTime;
 use std::sync::Arc;
+use std::task::Waker;
 
 /// What goes to the server in the place of a command that the proxy answers: it has one answer, whose place is taken,
 /// and MONITOR does not show it.
@@ -235,6 +237,13 @@ impl Guest {
             // Where the server is read no faster than the client takes it.
             self.then = Then::Moves(None);
         }
+    }
+
+    /// Charges its replies to the memory budget.
+    pub(super) fn update_charge(&mut self, env: &Env) {
+        let waker = || Waker::from(Arc::clone(&self.signal));
+        let (bytes, largest) = (self.outbox.len(), self.allowance.largest());
+        self.permit.charge.set(bytes, largest, env, waker);
     }
 
     /// Whether one more of its commands may be sent.

@@ -43,7 +43,8 @@ fn a_command_may_say_anything_unless_the_server_says_whose_it_is() {
         ("NOSUCH", Asked::Anything),
         ("script kill", Asked::NoData),
         ("SCRIPT FLUSH", Asked::Anything),
-        ("FUNCTION STATS", Asked::Anything),
+        ("FUNCTION STATS", Asked::NoData),
+        ("FUNCTION LIST", Asked::Anything),
         ("HELLO 3", Asked::NoData),
         ("RESET", Asked::Discard),
     ] {

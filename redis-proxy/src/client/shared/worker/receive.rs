@@ -1,7 +1,6 @@
 //! The worker's side towards the server: the connection is made and read.
 //!
-//! Promises that whoever waits for an answer on a connection that is lost is dropped, and that what all clients are owed stays
-//! below a bound.
+//! Promises that whoever waits for an answer on a connection that is lost is dropped.
 
 use super::super::flights::{Arrived, OutOfStep, Slot};
 use super::super::link::Link;
@@ -12,7 +11,6 @@ use crate::upstream::fence::{Meaning, meaning_of};
 use redoubt_env::planted;
 use redoubt_resp::reply::Value;
 use redoubt_types::BootTime;
-use redoubt_types::limits::OUTBOXES_BYTES_MAX;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -60,6 +58,7 @@ impl Worker {
                     let slot = piece.slot();
                     if let Some(guest) = guests.get_mut(slot.key).filter(|g| g.slot == slot) {
                         guest.receive(piece);
+                        guest.update_charge(&self.common.env);
                         self.owed += piece.bytes.len();
                         if guest.is_full && guest.has_room() {
                             guest.is_full = false;
@@ -76,7 +75,6 @@ impl Worker {
         for slot in may_go_on {
             self.defer(slot);
         }
-        self.bound_outboxes();
         if let Err(error) = taken {
             return self.fall_out_of_step(&error, now);
         }
@@ -125,18 +123,6 @@ impl Worker {
                 self.session.end(reason);
                 false
             }
-        }
-    }
-
-    /// Drops whoever is owed most while all together are owed too much.
-    fn bound_outboxes(&mut self) {
-        while self.owed > OUTBOXES_BYTES_MAX {
-            let most = self.guests.iter().max_by_key(|(_, guest)| guest.outbox.len());
-            let Some(slot) = most.map(|(_, guest)| guest.slot) else {
-                return;
-            };
-            tracing::warn!(peer = self.guests[slot.key].peer, "a client is owed too much");
-            self.drop_guest(slot);
         }
     }
 

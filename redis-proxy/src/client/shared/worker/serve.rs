@@ -6,6 +6,7 @@ use super::super::flights::Slot;
 use super::super::guest::Then;
 use super::Worker;
 use crate::client::Arrival;
+use crate::client::budget::warn_of_eviction;
 use crate::client::connection::linger;
 use crate::client::desk::Desk;
 use crate::client::own::{Moved, Moving, serve_own};
@@ -87,6 +88,11 @@ impl Worker {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
         };
+        if guest.permit.charge.is_evicted() {
+            warn_of_eviction(&self.common, &guest.peer);
+            self.remove_guest(slot.key);
+            return;
+        }
         let waker = Waker::from(Arc::clone(&guest.signal));
         let cx = &mut Context::from_waker(&waker);
         let released = self.flights.released();
@@ -114,6 +120,7 @@ impl Worker {
                 }
             }
         }
+        guest.update_charge(&self.common.env);
         match guest.then {
             Then::Stays => self.defer(slot),
             _ if guest.may_go() => self.let_go(slot),

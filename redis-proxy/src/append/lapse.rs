@@ -1,0 +1,77 @@
+//! Tells clients that wait for news when the lease is about to lapse (H30).
+//!
+//! A held reply protects only a client that asks. A caching client, a subscriber and a blocked client ask nothing, and would not
+//! notice that another cell acknowledges writes.
+//!
+//! The lease also lapses at each election, and the proxy then renews it without a takeover. A cache must be dropped all the same.
+//! Subscribers and blocked clients stay while a majority of the nodes still names this epoch, since the proxy then learns of a
+//! takeover from them.
+
+use super::lease::Lease;
+use crate::session::Session;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_types::{BootTime, Epoch};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The latest times at which another cell could have taken over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lapse {
+    /// The lease was not valid.
+    pub(crate) at: Option<BootTime>,
+    /// In addition, no majority of the nodes had named this epoch.
+    pub(crate) cut_off_at: Option<BootTime>,
+}
+
+/// Watches one session's lease.
+pub(crate) struct LapseWatch {
+    pub(crate) env: Env,
+    pub(crate) client: Client,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) lease: watch::Receiver<Lease>,
+    /// How long the nodes may take to answer, and how often a lapse is announced again.
+    pub(crate) period: Duration,
+}
+
+impl LapseWatch {
+    /// Announces each lapse to the session's clients, for ever.
+    pub(crate) async fn run(self, session: Arc<Session>) {
+        let until = || self.lease.borrow().until();
+        loop {
+            let left = until().since(self.env.now());
+            if left > self.period {
+                self.env.sleep(left - self.period).await;
+                continue;
+            }
+            // The nodes are asked before the lapse, so their silence does not delay its announcement.
+            let period = if left.is_zero() { self.period } else { left };
+            let asked = self.env.timeout(period, self.majority_names(session.epoch));
+            let (is_named, ()) = tokio::join!(asked, self.env.sleep(period));
+            let now = self.env.now();
+            if now >= until() {
+                session.lapse.send_modify(|lapse| {
+                    lapse.at = Some(now);
+                    if !matches!(is_named, Ok(true)) {
+                        lapse.cut_off_at = Some(now);
+                    }
+                });
+            }
+        }
+    }
+
+    async fn majority_names(&self, epoch: Epoch) -> bool {
+        let ask = |node| self.client.describe_node(node, false);
+        let mut answers: FuturesUnordered<_> = self.endpoints.iter().map(String::as_str).map(ask).collect();
+        let mut naming = 0;
+        while let Some(answer) = answers.next().await {
+            naming += usize::from(answer.is_ok_and(|journal| journal.writer.epoch == Some(epoch)));
+            if naming > self.endpoints.len() / 2 {
+                return true;
+            }
+        }
+        false
+    }
+}

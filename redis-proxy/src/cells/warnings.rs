@@ -1,0 +1,163 @@
+//! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show them.
+//!
+//! The server sees every client as the proxy, on loopback. So its protected mode lets all of them in, and its settings with the
+//! value `local` apply to all of them.
+
+use crate::config::Config;
+use crate::takeover::server::Server;
+use crate::upstream::{Control, OWN, Upstream};
+use redoubt_env::Env;
+use redoubt_env::net::{UNIX, host_of, is_loopback};
+use redoubt_types::RunId;
+use redoubt_types::limits::PROVE_DEADLINE;
+
+/// Server settings that can allow a dangerous command to local clients only.
+const LOCAL_SETTINGS: [&str; 3] = [
+    "enable-protected-configs",
+    "enable-debug-command",
+    "enable-module-command",
+];
+const PASSWORD: &str = "requirepass";
+
+/// The warnings of one cell.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Warnings {
+    /// Each unsafe setting of the server, with a sentence.
+    unsafe_settings: Vec<(&'static str, String)>,
+    /// Why the server's RDB files can't be read.
+    pub(crate) unreadable_rdb: Option<String>,
+}
+
+impl Warnings {
+    /// Every setting that is checked, and whether it is unsafe.
+    pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, bool)> {
+        let is_unsafe = |name| self.unsafe_settings.iter().any(|(found, _)| *found == name);
+        let all = std::iter::once(PASSWORD).chain(LOCAL_SETTINGS);
+        all.map(move |name| (name, is_unsafe(name)))
+    }
+
+    pub(crate) fn sentences(&self) -> Vec<String> {
+        let of_settings = self.unsafe_settings.iter().map(|(_, why)| why);
+        of_settings.chain(&self.unreadable_rdb).cloned().collect()
+    }
+}
+
+/// Asks the server for the facts behind the warnings.
+pub(crate) struct Audit {
+    env: Env,
+    upstream: Upstream,
+    /// A port through which other hosts reach the server.
+    remote_port: Option<String>,
+    /// Such a port that requires no certificate.
+    open_port: Option<String>,
+    /// The process whose RDB version is known.
+    checked: Option<RunId>,
+    warnings: Warnings,
+}
+
+impl Audit {
+    pub(crate) fn new(env: Env, upstream: Upstream, config: &Config) -> Self {
+        let is_remote = |at: &&String| !at.starts_with(UNIX) && !is_loopback(host_of(at));
+        let plain = config.listens_plainly().then_some(&config.listen);
+        let plain = plain.into_iter().chain(&config.stale_reads).find(is_remote);
+        let tls = config.tls_listen.as_ref().filter(is_remote);
+        Audit {
+            env,
+            upstream,
+            remote_port: plain
+                .or(tls)
+                .or(config.peer_listen.as_ref().filter(is_remote))
+                .cloned(),
+            open_port: plain.or(tls.filter(|_| config.tls_client_ca.is_none())).cloned(),
+            checked: None,
+            warnings: Warnings::default(),
+        }
+    }
+
+    pub(crate) fn warnings(&self) -> &Warnings {
+        &self.warnings
+    }
+
+    /// Whether the process `run_id` has not been checked yet.
+    pub(crate) fn is_new(&self, run_id: RunId) -> bool {
+        self.checked != Some(run_id)
+    }
+
+    /// Checks the server, whose process is `run_id`, and logs each new warning.
+    pub(crate) async fn run(&mut self, server: &mut Server, run_id: RunId) {
+        let known = self.warnings.sentences();
+        if self.is_new(run_id) {
+            self.warnings.unreadable_rdb = server.unreadable_rdb().await;
+            self.checked = Some(run_id);
+        }
+        let mut found = Vec::new();
+        if let Some(port) = &self.open_port
+            && self.needs_no_password().await
+        {
+            let why = format!(
+                "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the \
+                 proxy's clients (docs/security.md)"
+            );
+            found.push((PASSWORD, why));
+        }
+        for name in LOCAL_SETTINGS {
+            if let Some(port) = &self.remote_port
+                && server.get(name).await.is_ok_and(|value| value == "local")
+            {
+                let why = format!(
+                    "the server's `{name} local` applies to every client of {port}, because the server sees only the proxy: set it to `no`"
+                );
+                found.push((name, why));
+            }
+        }
+        self.warnings.unsafe_settings = found;
+        for new in self
+            .warnings
+            .sentences()
+            .iter()
+            .filter(|why| !known.contains(why))
+        {
+            tracing::warn!("{new}");
+        }
+    }
+
+    async fn needs_no_password(&self) -> bool {
+        if self.upstream.login().is_none() {
+            return true;
+        }
+        let ask = async {
+            let mut anonymous = Control::over(&self.env, self.upstream.connect(&self.env).await?);
+            anonymous.call(&[b"PING", OWN], PROVE_DEADLINE).await
+        };
+        let answer = self.env.timeout(PROVE_DEADLINE, ask).await;
+        matches!(answer, Ok(Ok(answer)) if answer.as_error().is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[test]
+    fn a_port_is_open_if_other_hosts_reach_it_without_a_certificate() {
+        let tls = "--tls-listen=0.0.0.0:2 --tls-cert=c --tls-key=k";
+        for (flags, is_remote, is_open) in [
+            ("--listen=127.0.0.1:1".to_owned(), false, false),
+            ("--listen=[::1]:1".to_owned(), false, false),
+            ("--listen=0.0.0.0:1".to_owned(), true, true),
+            ("--stale-reads=10.0.0.1:1".to_owned(), true, true),
+            (format!("--listen=none {tls}"), true, true),
+            (format!("{tls} --tls-client-ca=a"), true, false),
+        ] {
+            let config = Config::parse_from(
+                ["redoubt-proxy", "--endpoints=a:1"]
+                    .into_iter()
+                    .chain(flags.split(' ')),
+            );
+            let audit = Audit::new(Env::real(), config.upstream.clone().into(), &config);
+            let found = (audit.remote_port.is_some(), audit.open_port.is_some());
+            assert_eq!(found, (is_remote, is_open), "{flags}");
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! The memory budget for the replies of all clients.
+//!
+//! A shared connection can't wait for one client, so the proxy must take every reply that the server sends there. When the
+//! buffered replies exceed the budget, the proxy closes the client that has the most.
+//!
+//! A client that reads does not count with its largest reply. Many clients may ask for one large value at once, and none of them
+//! can get a byte before the flight's barrier. [`OUTBOXES_BYTES_MAX`] limits those replies too.
+
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use redoubt_types::limits::{CLIENT_READ_BYTES_MIN, OUTBOXES_BYTES_MAX};
+use slab::Slab;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::time::Duration;
+
+/// Replies count in whole steps, so small replies take no lock.
+const STEP_BYTES: usize = CLIENT_READ_BYTES_MIN;
+/// The accounts are summed up again after this much growth.
+const REVIEW_BYTES: usize = 1024 * 1024;
+/// A client that reads never counts with this much. It covers the buffer of a dedicated connection.
+const EXEMPT_BYTES_MIN: usize = 1024 * 1024;
+/// A client whose buffer has not changed for this long does not read.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+
+/// The budget of one process.
+#[derive(Debug)]
+pub(super) struct Budget {
+    ledger: Mutex<Ledger>,
+    is_exceeded: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Ledger {
+    bytes_max: usize,
+    accounts: Slab<Account>,
+    total: usize,
+    /// Bytes that were added since the last review.
+    growth: usize,
+}
+
+/// The replies of one client.
+#[derive(Debug)]
+struct Account {
+    bytes: usize,
+    /// The bytes that don't count while the client reads.
+    exempt: usize,
+    changed_at: BootTime,
+    /// Tells the client's task to close the connection.
+    evicted: Arc<AtomicBool>,
+    waker: Waker,
+}
+
+impl Account {
+    fn counted(&self, now: BootTime) -> usize {
+        match now.since(self.changed_at) < STALLED_AFTER {
+            true => self.bytes.saturating_sub(self.exempt),
+            false => self.bytes,
+        }
+    }
+}
+
+impl Ledger {
+    fn set(&mut self, key: usize, bytes: usize, largest: usize, now: BootTime) {
+        let account = &mut self.accounts[key];
+        if account.evicted.load(Ordering::Relaxed) {
+            return;
+        }
+        self.total = self.total + bytes - account.bytes;
+        self.growth += bytes.saturating_sub(account.bytes);
+        (account.bytes, account.exempt, account.changed_at) = (bytes, account.exempt.max(largest), now);
+        if self.total > self.bytes_max && self.growth >= REVIEW_BYTES {
+            self.growth = 0;
+            while let Some(key) = self.next_to_evict(now) {
+                let account = &mut self.accounts[key];
+                self.total -= std::mem::take(&mut account.bytes);
+                account.evicted.store(true, Ordering::Relaxed);
+                account.waker.wake_by_ref();
+            }
+        }
+    }
+
+    fn next_to_evict(&self, now: BootTime) -> Option<usize> {
+        let counted: usize = self.accounts.iter().map(|(_, a)| a.counted(now)).sum();
+        let is_over = counted > self.bytes_max || self.total > self.bytes_max.max(OUTBOXES_BYTES_MAX);
+        let most = self
+            .accounts
+            .iter()
+            .max_by_key(|(_, a)| (a.counted(now), a.bytes));
+        most.filter(|_| is_over).map(|(key, _)| key)
+    }
+}
+
+impl Budget {
+    pub(super) fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Budget {
+            ledger: Mutex::new(Ledger {
+                bytes_max,
+                ..Ledger::default()
+            }),
+            is_exceeded: AtomicBool::new(false),
+        })
+    }
+
+    /// The bytes of all buffered replies.
+    pub(super) fn used(&self) -> usize {
+        self.lock().total
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One client's share of the budget. It follows the client between shared and dedicated connections.
+#[derive(Debug)]
+pub(super) struct Charge {
+    budget: Arc<Budget>,
+    bytes: usize,
+    /// The account and its eviction flag, while the client has a step or more.
+    account: Option<(usize, Arc<AtomicBool>)>,
+}
+
+impl Charge {
+    pub(super) fn new(budget: Arc<Budget>) -> Self {
+        Charge {
+            budget,
+            bytes: 0,
+            account: None,
+        }
+    }
+
+    /// Records that the proxy buffers `bytes` for this client, of which one reply may have `largest`. An eviction wakes `waker`.
+    pub(super) fn set(&mut self, bytes: usize, largest: usize, env: &Env, waker: impl FnOnce() -> Waker) {
+        let bytes = bytes - bytes % STEP_BYTES;
+        if bytes != self.bytes {
+            self.set_at(bytes, largest, env.now(), waker());
+        }
+    }
+
+    fn set_at(&mut self, bytes: usize, largest: usize, now: BootTime, waker: Waker) {
+        self.bytes = bytes;
+        let mut ledger = self.budget.lock();
+        let (key, _) = *self.account.get_or_insert_with(|| {
+            let evicted = Arc::new(AtomicBool::new(false));
+            let account = Account {
+                bytes: 0,
+                exempt: EXEMPT_BYTES_MIN,
+                changed_at: now,
+                evicted: Arc::clone(&evicted),
+                waker: Waker::noop().clone(),
+            };
+            (ledger.accounts.insert(account), evicted)
+        });
+        ledger.accounts[key].waker = waker;
+        ledger.set(key, bytes, largest, now);
+        if bytes == 0 {
+            ledger.accounts.remove(key);
+            self.account = None;
+        }
+        let is_exceeded = ledger.total > ledger.bytes_max;
+        self.budget.is_exceeded.store(is_exceeded, Ordering::Relaxed);
+    }
+
+    /// Has an eviction wake `waker`, after the client has moved to another task.
+    pub(super) fn wake_with(&self, waker: &Waker) {
+        if let Some((key, _)) = self.account {
+            self.budget.lock().accounts[key].waker.clone_from(waker);
+        }
+    }
+
+    /// Whether the client must be closed.
+    pub(super) fn is_evicted(&self) -> bool {
+        let flag = self.account.as_ref().map(|(_, evicted)| evicted);
+        flag.is_some_and(|evicted| evicted.load(Ordering::Relaxed))
+    }
+
+    /// Whether the client must take its replies before the proxy reads more for it. The server buffers them meanwhile.
+    pub(super) fn must_wait(&self) -> bool {
+        self.bytes > 0 && self.budget.is_exceeded.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if self.account.is_some() {
+            self.set_at(0, 0, BootTime::default(), Waker::noop().clone());
+        }
+    }
+}
+
+/// Logs the eviction of a client.
+pub(super) fn warn_of_eviction(common: &super::Common, peer: &str) {
+    common.log.warn(format!(
+        "the client at {peer} was closed: it had the most unread replies, and all clients together exceed --reply-bytes-max"
+    ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    fn charged(budget: &Arc<Budget>, mib: usize, largest_mib: usize, second: u64) -> Charge {
+        let mut charge = Charge::new(Arc::clone(budget));
+        let now = BootTime::new(Duration::from_secs(second));
+        charge.set_at(mib * MIB, largest_mib * MIB, now, Waker::noop().clone());
+        charge
+    }
+
+    #[test]
+    fn the_client_with_the_most_unread_replies_is_evicted() {
+        let budget = Budget::new(10 * MIB);
+        let (most, fewer) = (charged(&budget, 9, 1, 0), charged(&budget, 3, 1, 0));
+        assert!(!most.is_evicted() && fewer.must_wait());
+        let last = charged(&budget, 2, 1, 0);
+        assert!(most.is_evicted() && !fewer.is_evicted() && !last.is_evicted());
+        assert!(!fewer.must_wait());
+        drop((most, fewer, last));
+        assert_eq!((budget.used(), budget.lock().accounts.len()), (0, 0));
+    }
+
+    #[test]
+    fn one_large_reply_counts_only_once_its_client_has_stalled() {
+        let budget = Budget::new(10 * MIB);
+        let crowd: Vec<_> = (0..5).map(|_| charged(&budget, 8, 8, 0)).collect();
+        assert!(!crowd.iter().any(Charge::is_evicted));
+        let reader = charged(&budget, 100, 100, 3);
+        assert_eq!(crowd.iter().filter(|charge| charge.is_evicted()).count(), 4);
+        assert!(!reader.is_evicted());
+    }
+
+    #[test]
+    fn large_replies_have_a_limit_too() {
+        let budget = Budget::new(10 * MIB);
+        let crowd: Vec<_> = (0..3).map(|_| charged(&budget, 500, 500, 0)).collect();
+        assert_eq!(crowd.iter().filter(|charge| charge.is_evicted()).count(), 1);
+    }
+}

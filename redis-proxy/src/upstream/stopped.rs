@@ -1,0 +1,190 @@
+//! Ends the session early when the server has stopped and a standby can take over.
+//!
+//! A silent server may be running a long command, and a failover would only move that command to the next server. So silence
+//! alone ends a session only after the release deadline. A server that also uses no CPU time is not computing.
+//!
+//! The proxy reads the CPU time from `/proc`. The server's process id may name another process here: the server can be on another
+//! host, or in another container. The proxy uses the id only if that process has the age and the CPU time that the server reports.
+
+use super::{OWN, prove};
+use crate::cells::report::{REPORT_LIFE, Seen};
+use crate::session::{EndReason, Session};
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_env::files::read_small;
+use redoubt_resp::info::parse_info;
+use redoubt_types::HolderId;
+use redoubt_types::limits::PROVE_DEADLINE;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause between two checks. Silence counts in checks, so a pause of the proxy itself does not count.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// After this many checks without an answer, the proxy asks the server and watches its CPU time.
+const SUSPECT_AFTER: u32 = 4;
+/// After this many, 3.5 s, a server that used no CPU time counts as stopped.
+const STOPPED_AFTER: u32 = 14;
+/// The unit of the times in `/proc`: Linux fixes `USER_HZ` at 100.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Watches one session's server.
+pub(crate) struct StopWatch {
+    pub(crate) env: Env,
+    pub(crate) client: Client,
+    pub(crate) me: HolderId,
+    pub(crate) seen: watch::Receiver<Seen>,
+}
+
+impl StopWatch {
+    /// Runs until it has ended the session. Returns at once if the proxy can't see the server's process.
+    pub(crate) async fn run(self, session: Arc<Session>) {
+        let pid = loop {
+            match self.find_process(&session).await {
+                Ok(Some(pid)) => break pid,
+                Ok(None) => {
+                    return tracing::info!(
+                        "the server's process is not visible in /proc, so a stopped server is noticed only after --release-deadline-ms"
+                    );
+                }
+                Err(_) => self.env.sleep(PROVE_DEADLINE).await,
+            }
+        };
+        let (mut answered, mut silent, mut cpu_ticks) = (None, 0, None);
+        loop {
+            self.env.sleep(CHECK_EVERY).await;
+            let last = Some(session.hold.free_at()).max(self.seen.borrow().at);
+            silent = if last > answered { 0 } else { silent + 1 };
+            answered = answered.max(last);
+            if silent < SUSPECT_AFTER {
+                continue;
+            }
+            let now = Process::read(&self.env, pid).filter(|process| !process.is_runnable);
+            let now = now.map(|process| process.cpu_ticks);
+            if silent == SUSPECT_AFTER || now.is_none() || now != cpu_ticks {
+                (silent, cpu_ticks) = (SUSPECT_AFTER, now);
+                session.hold.ask_for_fence();
+            } else if silent >= STOPPED_AFTER
+                && let Some(standby) = self.fit_standby().await
+                && Some(session.hold.free_at()) <= answered
+            {
+                return session.end(EndReason::ServerChanged(format!(
+                    "it neither answers nor uses CPU time, and {standby} can take over"
+                )));
+            }
+        }
+    }
+
+    /// Returns the server's process id, if `/proc` shows the server under it.
+    async fn find_process(&self, session: &Session) -> io::Result<Option<u64>> {
+        let mut control = prove(session, &self.env).await.map_err(io::Error::other)?.control;
+        let mut ask = async || {
+            let answer = control
+                .call(&[b"INFO", b"server", b"cpu", OWN], PROVE_DEADLINE)
+                .await?;
+            let report = answer.as_bytes().and_then(Report::parse);
+            report.ok_or_else(|| io::Error::other("INFO does not name the process"))
+        };
+        let before = ask().await?;
+        let process = Process::read(&self.env, before.pid);
+        let (now, after) = (self.env.now().since_boot(), ask().await?);
+        let is_server = |process: Process| process.matches(now, &before, &after);
+        let is_proxy = before.pid == u64::from(std::process::id());
+        Ok((process.is_some_and(is_server) && !is_proxy).then_some(before.pid))
+    }
+
+    /// Returns the name of another cell that could take over now.
+    async fn fit_standby(&self) -> Option<String> {
+        let statuses = self.client.status().await;
+        let mut cells = statuses
+            .into_iter()
+            .filter_map(|(_, status)| status.ok())
+            .map(|s| s.cells);
+        // Only this journal's leader knows this process.
+        let cells = cells.rfind(|cells| cells.iter().any(|(cell, _)| cell.holder == self.me))?;
+        let mut fit = cells
+            .into_iter()
+            .filter(|(cell, age)| cell.holder != self.me && cell.unfit.is_empty() && *age < REPORT_LIFE);
+        fit.next().map(|(cell, _)| cell.name)
+    }
+}
+
+/// The server's own account of its process.
+struct Report {
+    pid: u64,
+    uptime_s: f64,
+    cpu_s: f64,
+}
+
+impl Report {
+    fn parse(text: &[u8]) -> Option<Self> {
+        let info = parse_info(text);
+        let seconds = |name| info.get(name)?.parse::<f64>().ok();
+        Some(Report {
+            pid: info.number("process_id")?,
+            uptime_s: seconds("uptime_in_seconds")?,
+            cpu_s: seconds("used_cpu_sys")? + seconds("used_cpu_user")?,
+        })
+    }
+}
+
+/// The kernel's account of a process.
+#[derive(Debug, PartialEq, Eq)]
+struct Process {
+    /// It runs, or waits for a core.
+    is_runnable: bool,
+    cpu_ticks: u64,
+    /// Counted from the machine's boot.
+    start_ticks: u64,
+}
+
+impl Process {
+    fn read(env: &Env, pid: u64) -> Option<Self> {
+        let stat = read_small(&**env.files(), Path::new(&format!("/proc/{pid}/stat")), 4096).ok()?;
+        Self::parse(&String::from_utf8_lossy(&stat))
+    }
+
+    /// Parses `/proc/PID/stat`. The process's name comes before the fields, and may contain any character.
+    fn parse(stat: &str) -> Option<Self> {
+        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
+        Some(Process {
+            is_runnable: fields[0] == "R",
+            cpu_ticks: number(11)? + number(12)?,
+            start_ticks: number(19)?,
+        })
+    }
+
+    /// Whether this process, read at `since_boot`, fits the server's reports from before and after.
+    fn matches(&self, since_boot: Duration, before: &Report, after: &Report) -> bool {
+        let cpu_s = self.cpu_ticks as f64 / TICKS_PER_SECOND;
+        let age_s = since_boot.as_secs_f64() - self.start_ticks as f64 / TICKS_PER_SECOND;
+        // The kernel rounds two times down to ticks. The server counts whole seconds, and starts a moment after its process.
+        (before.cpu_s - 0.03..=after.cpu_s + 0.01).contains(&cpu_s)
+            && (before.uptime_s - 2.0..=after.uptime_s + 5.0).contains(&age_s)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_is_the_servers_only_if_its_age_and_cpu_time_fit() {
+        let stat = "7 (a) R (b) T 1 7 7 0 -1 4194560 90 0 0 0 120 30 0 0 20 0 5 0 40000 1000 2";
+        let process = Process::parse(stat).unwrap();
+        assert!(!process.is_runnable);
+        for (uptime, user, matches) in [(600, 1.21, true), (600, 9.0, false), (60, 1.21, false)] {
+            let info = format!(
+                "process_id:7\r\nuptime_in_seconds:{uptime}\r\nused_cpu_sys:0.30\r\nused_cpu_user:{user}\r\n"
+            );
+            let report = Report::parse(info.as_bytes()).unwrap();
+            assert_eq!(
+                process.matches(Duration::from_secs(1000), &report, &report),
+                matches
+            );
+        }
+    }
+}

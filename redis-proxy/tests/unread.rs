@@ -1,0 +1,73 @@
+//! The memory that unread replies take on a shared connection.
+
+use crate::lab::{Lab, Plan, SOON};
+use redoubt_types::limits::{GUEST_UNANSWERED_FIRST, GUEST_UNANSWERED_MAX};
+use std::time::Duration;
+
+const MIB: usize = 1024 * 1024;
+
+/// What this process has in memory, in bytes.
+fn memory() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|l| l.starts_with("VmRSS:")).unwrap();
+    let kb: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
+    kb * 1024
+}
+
+#[tokio::test]
+async fn a_pipeline_of_large_answers_takes_little_memory() {
+    const VALUE: usize = 10 * 1024 * 1024;
+    let lab = Lab::new().await;
+    lab.commit_ever();
+    let mut control = lab.server.control(&lab.env).await;
+    let value = vec![b'x'; VALUE];
+    let set: &[&[u8]] = &[b"SET", b"k", &value];
+    control.call(set, SOON).await.unwrap();
+    let mut client = lab.client().await;
+    client.send("PING\r\n").await;
+    client.expect("+PONG\r\n").await;
+    let before = memory();
+    // 600 MB.
+    client.send("GET k\r\n".repeat(60)).await;
+    let mut most = 0;
+    for _ in 0..150 {
+        lab.env.sleep(Duration::from_millis(10)).await;
+        most = most.max(memory().saturating_sub(before));
+    }
+    println!("{} MB more in memory at most", most / 1024 / 1024);
+    // A buffer is doubled when it is full, and what it held is copied.
+    let bound = 3 * GUEST_UNANSWERED_FIRST * VALUE;
+    assert!(most < bound as u64, "{most} bytes, more than {bound}");
+    for _ in 0..20 {
+        client.expect(format!("${VALUE}\r\n")).await;
+        client.expect(&value).await;
+        client.expect("\r\n").await;
+    }
+}
+
+#[tokio::test]
+async fn a_client_whose_unread_replies_exceed_the_budget_is_closed_and_readers_of_large_values_are_not() {
+    let lab = Lab::with(Plan {
+        reply_bytes_max: 8 * MIB,
+        ..Plan::default()
+    })
+    .await;
+    lab.commit_ever();
+    let value = vec![b'x'; 2 * MIB];
+    let mut control = lab.server.control(&lab.env).await;
+    control.call(&[b"SET", b"k", &value], SOON).await.unwrap();
+    let mut greedy = lab.client().await;
+    // Small replies let a client send a long pipeline.
+    greedy.send("PING\r\n".repeat(GUEST_UNANSWERED_MAX)).await;
+    greedy.expect("+PONG\r\n".repeat(GUEST_UNANSWERED_MAX)).await;
+    greedy.send("GET k\r\n".repeat(32)).await;
+    assert_eq!(greedy.rest().await.len(), 0);
+
+    let readers = (0..8).map(|_| async {
+        let mut reader = lab.client().await;
+        reader.send("GET k\r\n").await;
+        reader.expect(format!("${}\r\n", value.len())).await;
+        reader.expect(&value).await;
+    });
+    futures_util::future::join_all(readers).await;
+}

@@ -1,0 +1,82 @@
+//! H30 with real processes: clients that only wait are closed when another cell may have taken over.
+
+use crate::caches::caching;
+use redoubt_tests::{
+    DevCluster, Marker, Options, Raw, config_set, connect, eventually, info_field, take_over_and_write,
+};
+use rustix::process::Signal;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(10);
+
+/// Returns a caching client, a subscriber, a blocked client and an ordinary client.
+async fn clients(cluster: &DevCluster) -> [Raw; 4] {
+    let (port, mut master) = (cluster.port("proxy-1"), connect(cluster.port("master-1")).await);
+    // The append of a PING would renew the lease.
+    config_set(&mut master, "repl-ping-replica-period", "3600").await;
+    let (mut subscriber, mut blocked, mut ordinary) =
+        tokio::join!(Raw::connect(port), Raw::connect(port), Raw::connect(port));
+    subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
+    subscriber
+        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
+        .await;
+    ordinary.send(&[b"SELECT", b"1"]).await;
+    ordinary.expect("+OK\r\n", SOON).await;
+    blocked.send(&[b"BLPOP", b"list", b"0"]).await;
+    eventually("a blocked client", SOON, || async {
+        let count = info_field(&mut master.clone(), "clients", "blocked_clients").await;
+        (count == "1").then_some(()).ok_or(count)
+    })
+    .await;
+    [caching(port, "k").await, subscriber, blocked, ordinary]
+}
+
+#[tokio::test]
+async fn h30_a_cell_that_is_cut_from_the_nodes_closes_caching_clients_subscribers_and_blocked_clients() {
+    let cluster = DevCluster::start(Options {
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    let [mut cache, mut subscriber, mut blocked, mut ordinary] = clients(&cluster).await;
+    let nodes = cluster.of_kind("journal");
+    for node in &nodes {
+        cluster.signal(&node.name, Signal::STOP);
+    }
+    cache.closes_without_a_byte(SOON, "a caching client").await;
+    subscriber.closes_without_a_byte(SOON, "a subscriber").await;
+    blocked.closes_without_a_byte(SOON, "a blocked client").await;
+
+    let mut late = Raw::connect(cluster.port("proxy-1")).await;
+    late.send(&[b"CLIENT", b"TRACKING", b"ON"]).await;
+    late.stays_silent(Duration::from_secs(1), "it has cached nothing, so it waits")
+        .await;
+    for node in &nodes {
+        cluster.signal(&node.name, Signal::CONT);
+    }
+    late.expect("+OK\r\n", SOON).await;
+    ordinary.send(&[b"PING"]).await;
+    ordinary.expect("+PONG\r\n", SOON).await;
+}
+
+#[tokio::test]
+async fn h30_a_lapse_closes_only_caching_clients_while_the_nodes_name_this_epoch() {
+    let renewals = Marker::new("pause_before_renewal");
+    let cluster = DevCluster::start(Options {
+        replicas: 0,
+        bugs: renewals.planted(),
+        args: vec![("proxy", "--lease-ms=3000".to_owned())],
+        ..Options::default()
+    })
+    .await;
+    let [mut cache, mut subscriber, mut blocked, _] = clients(&cluster).await;
+    renewals.hold();
+    cache.closes_without_a_byte(SOON, "a caching client").await;
+    let a_while = Duration::from_millis(200);
+    subscriber.stays_silent(a_while, "nobody has taken over").await;
+    blocked.stays_silent(a_while, "nobody has taken over").await;
+
+    take_over_and_write(&cluster.journal(), b"k", b"new").await;
+    subscriber.closes_without_a_byte(SOON, "a subscriber").await;
+    blocked.closes_without_a_byte(SOON, "a blocked client").await;
+}

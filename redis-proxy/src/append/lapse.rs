@@ -40,6 +40,7 @@ impl LapseWatch {
     /// Announces each lapse to the session's clients, for ever.
     pub(crate) async fn run(self, session: Arc<Session>) {
         let until = || self.lease.borrow().until();
+        let mut named_at = None;
         loop {
             let left = until().since(self.env.now());
             if left > self.period {
@@ -51,10 +52,15 @@ impl LapseWatch {
             let asked = self.env.timeout(period, self.majority_names(session.epoch));
             let (is_named, ()) = tokio::join!(asked, self.env.sleep(period));
             let now = self.env.now();
+            if matches!(is_named, Ok(true)) {
+                named_at = Some(now);
+            }
+            // A late renewal can leave the nodes too little time. Their previous answer counts then.
+            let is_cut_off = named_at.is_none_or(|at| now.since(at) >= self.period);
             if now >= until() {
                 session.lapse.send_modify(|lapse| {
                     lapse.at = Some(now);
-                    if !matches!(is_named, Ok(true)) {
+                    if is_cut_off {
                         lapse.cut_off_at = Some(now);
                     }
                 });

@@ -6,6 +6,7 @@
 //! A client that reads does not count with its largest reply. Many clients may ask for one large value at once, and none of them
 //! can get a byte before the flight's barrier. [`OUTBOXES_BYTES_MAX`] limits those replies too.
 
+use crate::hold::Outbox;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_READ_BYTES_MIN, OUTBOXES_BYTES_MAX};
@@ -21,7 +22,7 @@ const STEP_BYTES: usize = CLIENT_READ_BYTES_MIN;
 const REVIEW_BYTES: usize = 1024 * 1024;
 /// A client that reads never counts with this much. It covers the buffer of a dedicated connection.
 const EXEMPT_BYTES_MIN: usize = 1024 * 1024;
-/// A client whose buffer has not changed for this long does not read.
+/// A client that takes none of its released replies for this long does not read.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// The budget of one process.
@@ -46,7 +47,8 @@ struct Account {
     bytes: usize,
     /// The bytes that don't count while the client reads.
     exempt: usize,
-    changed_at: BootTime,
+    /// Since when the client has taken nothing. `None` while the proxy holds all of its replies.
+    unread_since: Option<BootTime>,
     /// Tells the client's task to close the connection.
     evicted: Arc<AtomicBool>,
     waker: Waker,
@@ -54,7 +56,10 @@ struct Account {
 
 impl Account {
     fn counted(&self, now: BootTime) -> usize {
-        match now.since(self.changed_at) < STALLED_AFTER {
+        match self
+            .unread_since
+            .is_none_or(|since| now.since(since) < STALLED_AFTER)
+        {
             true => self.bytes.saturating_sub(self.exempt),
             false => self.bytes,
         }
@@ -69,7 +74,7 @@ impl Ledger {
         }
         self.total = self.total + bytes - account.bytes;
         self.growth += bytes.saturating_sub(account.bytes);
-        (account.bytes, account.exempt, account.changed_at) = (bytes, account.exempt.max(largest), now);
+        (account.bytes, account.exempt) = (bytes, account.exempt.max(largest));
         if self.total > self.bytes_max && self.growth >= REVIEW_BYTES {
             self.growth = 0;
             while let Some(key) = self.next_to_evict(now) {
@@ -118,6 +123,7 @@ impl Budget {
 pub(super) struct Charge {
     budget: Arc<Budget>,
     bytes: usize,
+    has_unread: bool,
     /// The account and its eviction flag, while the client has a step or more.
     account: Option<(usize, Arc<AtomicBool>)>,
 }
@@ -127,33 +133,36 @@ impl Charge {
         Charge {
             budget,
             bytes: 0,
+            has_unread: false,
             account: None,
         }
     }
 
-    /// Records that the proxy buffers `bytes` for this client, of which one reply may have `largest`. An eviction wakes `waker`.
-    pub(super) fn set(&mut self, bytes: usize, largest: usize, env: &Env, waker: impl FnOnce() -> Waker) {
-        let bytes = bytes - bytes % STEP_BYTES;
-        if bytes != self.bytes {
-            self.set_at(bytes, largest, env.now(), waker());
+    /// Records the client's replies, of which one may have `largest` bytes. An eviction wakes `waker`.
+    pub(super) fn set(&mut self, replies: &Outbox, largest: usize, env: &Env, waker: impl FnOnce() -> Waker) {
+        let bytes = replies.len() - replies.len() % STEP_BYTES;
+        let state = (bytes, bytes > 0 && replies.has_unread());
+        if state != (self.bytes, self.has_unread) {
+            self.set_at(state, largest, env.now(), waker());
         }
     }
 
-    fn set_at(&mut self, bytes: usize, largest: usize, now: BootTime, waker: Waker) {
-        self.bytes = bytes;
+    fn set_at(&mut self, (bytes, has_unread): (usize, bool), largest: usize, now: BootTime, waker: Waker) {
+        (self.bytes, self.has_unread) = (bytes, has_unread);
         let mut ledger = self.budget.lock();
         let (key, _) = *self.account.get_or_insert_with(|| {
             let evicted = Arc::new(AtomicBool::new(false));
             let account = Account {
                 bytes: 0,
                 exempt: EXEMPT_BYTES_MIN,
-                changed_at: now,
+                unread_since: None,
                 evicted: Arc::clone(&evicted),
                 waker: Waker::noop().clone(),
             };
             (ledger.accounts.insert(account), evicted)
         });
         ledger.accounts[key].waker = waker;
+        ledger.accounts[key].unread_since = has_unread.then_some(now);
         ledger.set(key, bytes, largest, now);
         if bytes == 0 {
             ledger.accounts.remove(key);
@@ -185,7 +194,7 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         if self.account.is_some() {
-            self.set_at(0, 0, BootTime::default(), Waker::noop().clone());
+            self.set_at((0, false), 0, BootTime::default(), Waker::noop().clone());
         }
     }
 }
@@ -206,7 +215,7 @@ mod tests {
     fn charged(budget: &Arc<Budget>, mib: usize, largest_mib: usize, second: u64) -> Charge {
         let mut charge = Charge::new(Arc::clone(budget));
         let now = BootTime::new(Duration::from_secs(second));
-        charge.set_at(mib * MIB, largest_mib * MIB, now, Waker::noop().clone());
+        charge.set_at((mib * MIB, true), largest_mib * MIB, now, Waker::noop().clone());
         charge
     }
 
@@ -230,6 +239,20 @@ mod tests {
         let reader = charged(&budget, 100, 100, 3);
         assert_eq!(crowd.iter().filter(|charge| charge.is_evicted()).count(), 4);
         assert!(!reader.is_evicted());
+    }
+
+    #[test]
+    fn a_client_has_not_stalled_while_the_proxy_holds_its_reply() {
+        let budget = Budget::new(10 * MIB);
+        let mut waiting = Charge::new(Arc::clone(&budget));
+        waiting.set_at(
+            (50 * MIB, false),
+            50 * MIB,
+            BootTime::default(),
+            Waker::noop().clone(),
+        );
+        let _later = charged(&budget, 5, 5, 60);
+        assert!(!waiting.is_evicted());
     }
 
     #[test]

@@ -221,7 +221,14 @@ impl Connection {
             // The cache must know of each wake-up: see `Cache::waker`.
             match self.cache.as_ref().map(|cache| cache.waker(cx.waker())) {
                 Some(waker) => self.poll(charge, &mut Context::from_waker(&waker)),
-                None => self.poll(charge, cx),
+                None => {
+                    let polled = self.poll(charge, cx);
+                    if self.cache.is_some() {
+                        // The new cache has no waker yet, and every write would wait for it.
+                        cx.waker().wake_by_ref();
+                    }
+                    polled
+                }
             }
         })
         .await;
@@ -258,7 +265,8 @@ impl Connection {
         let asked = self.cache.as_ref().map(|cache| cache.begin_turn());
         for round in 1.. {
             let mut progress = false;
-            self.waits_for_budget = charge.must_wait();
+            // A caching client's invalidations must be read: a writer's reply waits only for those.
+            self.waits_for_budget = self.cache.is_none() && charge.must_wait();
             for direction in [
                 Self::write_client,
                 Self::read_upstream,
@@ -271,7 +279,7 @@ impl Connection {
                     Step::Close(ended) => return Poll::Ready(ended),
                 }
             }
-            charge.set(self.replies.bytes(), 0, &self.env, || cx.waker().clone());
+            charge.set(self.replies.outbox(), 0, &self.env, || cx.waker().clone());
             if !progress {
                 if let Some(ended) = self.answer_round(asked, cx) {
                     return Poll::Ready(ended);

@@ -225,8 +225,10 @@ impl Replies {
                 .or_else(|| invalidation(bytes, frame.is_push()));
             answered.changes &= has_caches && invalidates.is_none();
             answered.reveals_nothing &= !std::mem::take(&mut self.within);
-            if answered.reveals_nothing && is_function_stats(bytes) {
-                answered.reveals_nothing = self.waiter.functions_are_committed();
+            if let Some(running) = running_function(bytes) {
+                // That none is running tells that the function has ended, and its writes may be uncommitted.
+                answered.reveals_nothing &=
+                    matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
             }
             let kind = ReplyKind {
                 answered,
@@ -303,9 +305,9 @@ impl Replies {
         self.outbox.held_since()
     }
 
-    /// The bytes that were received and not written.
-    pub(super) fn bytes(&self) -> usize {
-        self.outbox.len()
+    /// The replies that were received and not written.
+    pub(super) fn outbox(&self) -> &Outbox {
+        &self.outbox
     }
 
     /// Frees an empty buffer that is larger than `bytes_max`.
@@ -319,11 +321,14 @@ impl Replies {
     }
 }
 
-/// Whether this answer, which shows no key, is to `FUNCTION STATS`. It counts the libraries, and names the running function.
-fn is_function_stats(answer: &[u8]) -> bool {
+/// Recognizes the answer to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of
+/// that function's entry.
+fn running_function(answer: &[u8]) -> Option<u8> {
     answer
-        .get(4..)
-        .is_some_and(|rest| rest.starts_with(b"$14\r\nrunning_script\r\n"))
+        .get(4..)?
+        .strip_prefix(b"$14\r\nrunning_script\r\n")?
+        .first()
+        .copied()
 }
 
 /// Whether a frame that begins with these bytes is an invalidation.

@@ -248,6 +248,11 @@ impl Outbox {
         self.released_end < self.bytes.len()
     }
 
+    /// Whether the client has not taken some released bytes.
+    pub(crate) fn has_unread(&self) -> bool {
+        self.released_end > 0
+    }
+
     /// The number of held pieces.
     pub fn pieces(&self) -> usize {
         self.held.len()

@@ -444,3 +444,16 @@ fn catches_requests_that_are_passed_without_a_bound() {
         "passed_without_bound",
     );
 }
+
+#[tokio::test]
+async fn a_client_that_begins_to_cache_and_gets_no_reply_delays_no_write() {
+    let lab = Lab::new().await;
+    lab.commit_ever();
+    let (mut silent, mut writer) = (lab.client().await, lab.client().await);
+    silent.send("SELECT 1\r\n").await;
+    silent.expect("+OK\r\n").await;
+    silent.send("CLIENT REPLY OFF\r\nCLIENT TRACKING on\r\n").await;
+    silent.expect_silence().await;
+    writer.send("SET k v\r\n").await;
+    writer.expect("+OK\r\n").await;
+}

@@ -39,6 +39,8 @@ pub(super) struct Replies {
     scanner: ReplyScanner,
     /// While a frame passes in pieces: whether it is the awaited reply.
     within: Option<bool>,
+    /// Whether the command before the awaited marker has got an error or a simple reply.
+    is_answered: bool,
 }
 
 impl Replies {
@@ -48,6 +50,7 @@ impl Replies {
             marker,
             scanner: ReplyScanner::new(),
             within: None,
+            is_answered: false,
         }
     }
 
@@ -77,6 +80,7 @@ impl Replies {
                 self.take_own(&value, &input.split_to(end), output, &refuses);
                 continue;
             }
+            self.is_answered |= self.awaited == Awaited::Marker && self.within.is_none() && first == b'+';
             let end = self.scanner.next_frame(input).map_err(io::Error::other)?;
             let piece = input.split_to(end.map_or(input.len(), |frame| frame.end));
             if !(is_awaited && self.awaited == Awaited::Discarded) {
@@ -99,8 +103,11 @@ impl Replies {
         refuses: impl Fn(&Value) -> Option<String>,
     ) {
         let error = value.as_error().unwrap_or_default();
+        // Valkey refuses an unknown command with `NOAUTH` too, without naming it.
+        let is_marker = error.contains(&self.marker) || (self.is_answered && error.starts_with("NOAUTH"));
+        self.is_answered = self.awaited == Awaited::Marker && !is_marker;
         self.awaited = match self.awaited {
-            Awaited::Marker if error.contains(&self.marker) => Awaited::Nothing,
+            Awaited::Marker if is_marker => Awaited::Nothing,
             Awaited::Marker => return output.extend_from_slice(frame),
             _ if error.starts_with(IS_SUBSCRIBED) => Awaited::Error,
             _ => refuses(value).map_or(Awaited::Reply, |why| {
@@ -138,6 +145,16 @@ mod tests {
                 Awaited::Marker,
                 format!("{message}-NOPERM\r\n-ERR unknown command 'END'\r\n{message}"),
                 format!("{message}-NOPERM\r\n{message}"),
+            ),
+            (
+                Awaited::Marker,
+                "-NOAUTH\r\n-NOAUTH\r\n".to_owned(),
+                "-NOAUTH\r\n".to_owned(),
+            ),
+            (
+                Awaited::Marker,
+                "+RESET\r\n-NOAUTH\r\n".to_owned(),
+                "+RESET\r\n".to_owned(),
             ),
         ] {
             for size in 1..=sent.len() {

@@ -242,8 +242,9 @@ impl Guest {
     /// Charges its replies to the memory budget.
     pub(super) fn update_charge(&mut self, env: &Env) {
         let waker = || Waker::from(Arc::clone(&self.signal));
-        let (bytes, largest) = (self.outbox.len(), self.allowance.largest());
-        self.permit.charge.set(bytes, largest, env, waker);
+        self.permit
+            .charge
+            .set(&self.outbox, self.allowance.largest(), env, waker);
     }
 
     /// Whether one more of its commands may be sent.

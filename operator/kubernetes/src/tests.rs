@@ -99,6 +99,18 @@ fn design_1_only_a_change_that_a_pod_can_see_outdates_it() {
 }
 
 #[test]
+fn a_replay_requires_the_password_of_its_server() {
+    let requires_password = |server: Value| {
+        let template = pod::template(&config(), &spec("cell", json!({ "server": server }))).unwrap();
+        let variables = template["spec"]["initContainers"][0]["env"].to_string();
+        variables.contains("REDOUBT_REPLAY_LISTEN_PASSWORD_FILE")
+    };
+    let mut guarded = server();
+    guarded["secret"] = json!("orders");
+    assert!(requires_password(guarded) && !requires_password(server()));
+}
+
+#[test]
 fn design_1_a_plain_service_selects_the_master_or_nothing() {
     for (route, pod) in [("", ""), ("east-1", "orders-1"), ("west-1", ""), ("east-2", "")] {
         let spec = Spec {

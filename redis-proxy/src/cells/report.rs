@@ -1,6 +1,7 @@
 //! What this cell tells the journal's leader of itself, and whether it hears that it is to hand over.
 
 use super::Waits;
+use super::warnings::{Audit, Warnings};
 use super::whereabouts::Whereabouts;
 use crate::takeover::fitness::fitness_of;
 use crate::takeover::look::Look;
@@ -14,6 +15,8 @@ use tokio::sync::watch;
 
 /// How often the server is looked at, and the leader told.
 const EVERY: Duration = Duration::from_millis(500);
+/// A cell whose last report is older may be dead.
+pub(crate) const REPORT_LIFE: Duration = Duration::from_millis(2500);
 /// Every how many looks its settings are read and its stream is checked too: they hardly change.
 const SETTINGS_EVERY: u32 = 10;
 
@@ -32,6 +35,8 @@ pub(crate) struct Seen {
     pub(crate) offset: Offset,
     /// Why it can't take over; empty if it can.
     pub(crate) unfit: String,
+    /// The cell's warnings.
+    pub(crate) warnings: Warnings,
 }
 
 /// What tells of a cell.
@@ -39,6 +44,7 @@ pub(crate) struct Reporter {
     pub(crate) env: Env,
     pub(crate) client: Client,
     pub(crate) server: Server,
+    pub(crate) audit: Audit,
     pub(crate) me: HolderId,
     pub(crate) name: String,
     pub(crate) address: String,
@@ -121,6 +127,14 @@ impl Reporter {
             if is_due && looked.is_ok() {
                 settings = self.server.settings().await;
             }
+            // A server that loads refuses some of the questions.
+            if let Ok(Look { server, .. }) = &looked
+                && !server.loading
+                && (is_due || self.audit.is_new(server.run_id))
+            {
+                self.audit.run(&mut self.server, server.run_id).await;
+            }
+            let warnings = self.audit.warnings().clone();
             let is_master = serves && looked.as_ref().is_ok_and(Look::is_master);
             let (mut now, server) = match looked {
                 Ok(look) => {
@@ -139,6 +153,7 @@ impl Reporter {
                         has_caught_up: false,
                         offset: look.replication.offset,
                         unfit,
+                        warnings,
                     };
                     (now, fitness_of(&look).to_string())
                 }
@@ -147,6 +162,7 @@ impl Reporter {
                     (
                         Seen {
                             unfit,
+                            warnings,
                             ..Seen::default()
                         },
                         String::new(),
@@ -167,6 +183,7 @@ impl Reporter {
                 server,
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
+                warnings: now.warnings.sentences(),
                 // The Sentinel ports offer this address to readers.
                 stale_reads: match now.is_fed && !now.has_caught_up {
                     true => String::new(),

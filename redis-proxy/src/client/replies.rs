@@ -225,6 +225,11 @@ impl Replies {
                 .or_else(|| invalidation(bytes, frame.is_push()));
             answered.changes &= has_caches && invalidates.is_none();
             answered.reveals_nothing &= !std::mem::take(&mut self.within);
+            if let Some(running) = running_function(bytes) {
+                // That none is running tells that the function has ended, and its writes may be uncommitted.
+                answered.reveals_nothing &=
+                    matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
+            }
             let kind = ReplyKind {
                 answered,
                 reads: None,
@@ -300,10 +305,30 @@ impl Replies {
         self.outbox.held_since()
     }
 
+    /// The replies that were received and not written.
+    pub(super) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    /// Frees an empty buffer that is larger than `bytes_max`.
+    pub(super) fn shrink(&mut self, bytes_max: usize) {
+        self.outbox.shrink(bytes_max);
+    }
+
     /// Whether everything received has been written.
     pub fn is_empty(&self) -> bool {
         self.outbox.is_empty()
     }
+}
+
+/// Recognizes the answer to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of
+/// that function's entry.
+fn running_function(answer: &[u8]) -> Option<u8> {
+    answer
+        .get(4..)?
+        .strip_prefix(b"$14\r\nrunning_script\r\n")?
+        .first()
+        .copied()
 }
 
 /// Whether a frame that begins with these bytes is an invalidation.

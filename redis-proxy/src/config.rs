@@ -50,7 +50,7 @@ pub struct Config {
     #[arg(long, requires = "tls_listen", env = "REDOUBT_TLS_CLIENT_CA")]
     pub tls_client_ca: Option<PathBuf>,
 
-    /// Whether a client's certificate needs a role if --cluster-ca signed it. A certificate with a role always needs `writer`.
+    /// Whether a client's certificate needs the role `writer`. One that has no role, and that --cluster-ca did not sign, never does.
     #[arg(long, value_enum, default_value = "required")]
     pub tls_client_role: ClientRole,
 

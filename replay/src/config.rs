@@ -149,6 +149,8 @@ pub(crate) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(60);
 pub(crate) const JOURNAL_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Fold: how often it is looked whether the scratch server is one for whoever writes the journal.
 pub(crate) const FOLD_DOUBT_EVERY: Duration = Duration::from_secs(15);
+/// Fold: how long it waits for the journal to commit the offset of a master's RDB. An election takes less.
+pub(crate) const MASTER_COMMIT_WAIT: Duration = Duration::from_secs(2);
 /// Fold: how long a journal without a quorum is waited for.
 pub(crate) const FOLD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
 /// Fold: how often the tail is compared with the offset of a master's RDB.

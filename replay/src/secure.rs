@@ -23,7 +23,7 @@ pub(crate) struct Secure {
     /// replay also uses TLS when it connects to a replica to check a new base.
     #[arg(long, value_name = "FILE", requires = "tls_listen")]
     tls_client_ca: Option<PathBuf>,
-    /// Whether a replica's certificate needs a role if --cluster-ca signed it. A certificate with a role always needs `reader`.
+    /// Whether a replica's certificate needs the role `reader`. One that has no role, and that --cluster-ca did not sign, never does.
     #[arg(long, value_enum, default_value = "required")]
     pub(crate) tls_client_role: ClientRole,
 }

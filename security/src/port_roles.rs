@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 const PEM_BYTES_MAX: usize = 1024 * 1024;
 
-/// Whether a certificate of the cluster's CA needs a role.
+/// Whether a certificate of the cluster's CA needs the port's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[expect(missing_docs, reason = "clap would show the comments in every program's help")]
 pub enum ClientRole {
@@ -27,6 +27,8 @@ pub enum ClientRole {
 pub struct PortRoles {
     /// The names of the CAs whose certificates need a role, in DER.
     issuers: Vec<Vec<u8>>,
+    /// Whether only a certificate's limit to some journals counts, and not its role.
+    is_optional: bool,
 }
 
 impl PortRoles {
@@ -40,7 +42,8 @@ impl PortRoles {
             issuers.extend(names(env, ca, |cert| cert.subject().as_raw().to_vec())?);
             issuers.extend(names(env, own, |cert| cert.issuer().as_raw().to_vec())?);
         }
-        Ok(PortRoles { issuers })
+        let is_optional = role == ClientRole::Optional;
+        Ok(PortRoles { issuers, is_optional })
     }
 
     /// Checks the certificate that a client has shown, if any. TLS has verified its chain already.
@@ -48,6 +51,9 @@ impl PortRoles {
     /// # Errors
     /// When the certificate needs a role and lacks `needed` in `journal`, or can't be read.
     pub fn check(&self, certificate: Option<&[u8]>, needed: Role, journal: &str) -> io::Result<()> {
+        if self.is_optional {
+            return Caller::check_limit(certificate, journal);
+        }
         let Some(der) = certificate else { return Ok(()) };
         let (_, parsed) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let mut organizations = parsed

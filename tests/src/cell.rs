@@ -13,7 +13,8 @@ pub struct Cell {
     /// The proxy.
     pub proxy: Program,
     _server: Server,
-    replay: Program,
+    /// The replay.
+    pub replay: Program,
     // Dropped last: the programs of a failed test print their logs from it.
     dir: tempfile::TempDir,
 }

@@ -1,6 +1,11 @@
 //! A cell without a standby compacts by forking its master.
 
-use redoubt_tests::{DevCluster, Options, assert_equal, connect, info_field, run, write_all_types};
+use redoubt_tests::{
+    Cell, DevCluster, NodeSet, Options, assert_equal, connect, eventually, info_field, run, write_all_types,
+};
+use redoubt_types::Quota;
+use rustix::process::Signal;
+use std::time::Duration;
 
 async fn single_cell() -> DevCluster {
     let settings = "--repl-diskless-sync-delay 0 --min-replicas-to-write 1";
@@ -24,12 +29,7 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
     let journal = cluster.journal();
-    let describe = async || {
-        journal
-            .describe(std::time::Duration::from_secs(10))
-            .await
-            .unwrap()
-    };
+    let describe = async || journal.describe(Duration::from_secs(10)).await.unwrap();
     let before = describe().await;
     let writes = async {
         for count in 1_u64.. {
@@ -85,4 +85,40 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
     let value = redis::cmd("GET").arg("k").query_async(&mut client).await;
     assert_eq!(value, Ok("unreplicated".to_owned()));
+}
+
+/// Takes over 10 s, because the journal must fill up before the leader gives a turn to compact.
+#[tokio::test]
+async fn h19_a_single_cell_whose_journal_is_full_compacts_below_its_uncommitted_write() {
+    let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
+    nodes.create(&["full"]).await;
+    nodes.set_quota("full", Some(Quota::DISK_BYTES_MIN), None).await;
+    let cell = Cell::start_with(&nodes, "full", "full", &["--release-deadline-ms=60000"]).await;
+    cell.serves().await;
+    cell.replay.signal(Signal::STOP);
+    let mut client = connect(cell.port).await;
+    let mut write = redis::pipe();
+    write
+        .cmd("SET")
+        .arg("k")
+        .arg(vec![b'x'; 500_000])
+        .ignore()
+        .cmd("INCR")
+        .arg("count");
+    let is_full = || async {
+        let copy = nodes.listed(0, "full").await?.copy.ok_or("the copy is closed")?;
+        (copy.disk_bytes >= Quota::DISK_BYTES_MIN)
+            .then_some(())
+            .ok_or(format!("{copy:?}"))
+    };
+    let resumes = async {
+        eventually("a full journal", Duration::from_secs(60), is_full).await;
+        cell.replay.signal(Signal::CONT);
+    };
+    let writes = async {
+        for count in 1..=Quota::DISK_BYTES_MIN / 500_000 + 20 {
+            assert_eq!(write.query_async(&mut client).await, Ok((count,)));
+        }
+    };
+    tokio::join!(resumes, writes);
 }

@@ -19,6 +19,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How long a differing replica is remembered that nobody feeds. It may be gone for good; if not, the next fold finds it again.
 const UNFED_MAX: Duration = Duration::from_secs(3600);
+/// After this many failures in a row, a replay leaves the turn to the others, whatever their load.
+const TRIES: u32 = 2;
 /// Replays that are remembered at most.
 const OFFERS_MAX: usize = 256;
 
@@ -99,6 +101,8 @@ pub struct Turns {
     open_since: Option<BootTime>,
     turn: Option<Turn>,
     failures: u32,
+    /// The failures of each replay since the last new base.
+    failures_of: BTreeMap<HolderId, u32>,
     not_before: Option<BootTime>,
     /// Live replicas that were found to differ by others than those that feed them, who are to hear of it; and when that was told.
     differing: BTreeMap<String, BootTime>,
@@ -126,6 +130,8 @@ impl Turns {
         if self.offers.len() < OFFERS_MAX || self.offers.contains_key(&holder) {
             self.offers.insert(holder, (offer.clone(), now));
         }
+        self.failures_of
+            .retain(|holder, _| self.offers.contains_key(holder));
         self.differing.retain(|_, at| now.since(*at) < UNFED_MAX);
         for replica in &offer.differing {
             if self.differing.len() < OFFERS_MAX {
@@ -175,6 +181,7 @@ impl Turns {
             (Folding::Done, Some(_)) => {
                 self.turn = None;
                 self.failures = 0;
+                self.failures_of.clear();
                 self.not_before = None;
                 self.last.1 = "done".to_owned();
             }
@@ -187,7 +194,10 @@ impl Turns {
     }
 
     fn failed(&mut self, why: String, now: BootTime) {
-        self.wanted |= self.turn.take().is_some_and(|turn| turn.wanted);
+        if let Some(turn) = self.turn.take() {
+            self.wanted |= turn.wanted;
+            *self.failures_of.entry(turn.holder).or_default() += 1;
+        }
         let pause = PAUSE_MIN
             .saturating_mul(1 << self.failures.min(16))
             .min(PAUSE_MAX);
@@ -198,9 +208,14 @@ impl Turns {
 
     fn least_loaded(&self) -> Option<HolderId> {
         let idle = self.offers.values().filter(|(o, _)| o.folding == Folding::Idle);
-        idle.map(|(o, _)| (o.load, o.holder))
+        let rounds = |holder| {
+            self.failures_of
+                .get(&holder)
+                .map_or(0, |failures| failures / TRIES)
+        };
+        idle.map(|(o, _)| (rounds(o.holder), o.load, o.holder))
             .min()
-            .map(|(_, holder)| holder)
+            .map(|(_, _, holder)| holder)
     }
 
     /// Why nobody could fold, if none of those that were heard of can.
@@ -407,5 +422,18 @@ mod tests {
         assert!(turns.hear(idle(1, 0), false, at(4)));
         assert!(!turns.hear(offer(1, 0, Folding::Done), false, at(5)));
         assert!(!turns.hear(idle(1, 0), false, at(6)));
+    }
+
+    #[test]
+    fn a_replay_that_keeps_failing_leaves_the_turn_to_the_last_resort() {
+        let (mut turns, mut attempts) = (Turns::default(), 0);
+        let last_resort_begins = (0..60).map(at).any(|now| {
+            if turns.hear(offer(1, 1, Folding::Idle), true, now) {
+                attempts += 1;
+                turns.hear(offer(1, 1, Folding::Failed("no server".to_owned())), true, now);
+            }
+            turns.hear(offer(2, Offer::LAST_RESORT, Folding::Idle), true, now)
+        });
+        assert_eq!((last_resort_begins, attempts), (true, TRIES));
     }
 }

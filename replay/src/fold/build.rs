@@ -81,11 +81,18 @@ impl Fold<'_> {
         self.say("starting a scratch server");
         let journal = shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
         let mut scratch = Scratch::start(&shared.env, &config.scratch, &journal).await?;
-        let (server, live) = self.live(&journal, scratch.announced()).await?;
+        let (server, live, at) = self.live(&journal, scratch.announced()).await?;
         let from = Standpoint::of(journal.base.as_ref());
-        let here = walk(&shared.env, &shared.client, from, live.at);
-        let made = scratch.make(&shared.client, journal.base.clone(), live.at, here, self.progress);
-        let (here, content) = made.await?;
+        let here = walk(&shared.env, &shared.client, from, at);
+        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, here, self.progress);
+        let (replid, here) = saved.await?;
+        let mut ahead = None;
+        if at < live.at {
+            self.say("the scratch server gets the master's uncommitted writes, only to be compared");
+            let stream = self.stream_of(&server, (live.replid, at)).await?;
+            ahead = Some(scratch.content_ahead(stream, replid, at..live.at).await?);
+        }
+        let content = scratch.finish(replid, &here, self.progress).await?;
         if !readable(&content.summary, &live.content.summary) {
             let of = |s: &Summary| format!("{} {}", s.magic, s.version);
             return Err(FoldError::Unfit(format!(
@@ -94,7 +101,7 @@ impl Fold<'_> {
                 of(&live.content.summary)
             )));
         }
-        self.compare(&server, &content, &live)?;
+        self.compare(&server, ahead.as_ref().unwrap_or(&content), &live)?;
         let base = manifest(&content, &live, &here);
         let previous = journal.base.as_ref().map(|b| b.name);
         let rate = config.bytes_per_second_max;
@@ -125,7 +132,7 @@ impl Fold<'_> {
             }
             return Ok(());
         };
-        let (link, server, at) = (server.link.as_ref(), server.to_string(), live.at);
+        let (links, server, at) = (&server.links, server.to_string(), live.at);
         let name = |s: &Summary| s.server.clone().unwrap_or_else(|| "an unknown server".to_owned());
         let (ours, theirs) = (name(&content.summary), name(&theirs.summary));
         if ours != theirs {
@@ -137,12 +144,10 @@ impl Fold<'_> {
                 theirs,
             });
         }
-        let outcome = match link {
-            Some(address) => {
-                self.shared.differs(address);
-                "it is sent away and gets a full sync"
-            }
-            None => "it keeps its data, and the journal keeps its base",
+        links.iter().for_each(|address| self.shared.differs(address));
+        let outcome = match links.is_empty() {
+            false => "it is sent away and gets a full sync",
+            true => "it keeps its data, and the journal keeps its base",
         };
         Err(FoldError::Differs {
             server,

@@ -25,8 +25,8 @@ pub(super) struct Candidate {
     pub(super) is_trusted: bool,
     /// Whether that address speaks TLS. `None`: as the replay's settings say.
     pub(super) is_tls: Option<bool>,
-    /// The address under which its replay knows it, and reloads it if it differs. `None` if that is unknown, and for the master.
-    pub(super) link: Option<String>,
+    /// The addresses under which a replay may know it. All of them are reloaded if it differs. The master has none.
+    pub(super) links: Vec<String>,
 }
 
 impl fmt::Display for Candidate {
@@ -68,7 +68,7 @@ impl Servers<'_> {
             is_master: false,
             is_trusted: is_trusted || self.reachable().any(|upstream| upstream.address == *address),
             is_tls: None,
-            link: Some(address.clone()),
+            links: vec![address.clone()],
         };
         let own = self
             .own
@@ -83,17 +83,28 @@ impl Servers<'_> {
 
         let (masters, mut standbys): (Vec<_>, Vec<_>) = self.reachable().partition(|u| u.is_master);
         standbys.retain(|standby| all.iter().all(|listed| listed.address != standby.address));
-        // A standby's proxy may know its server under another address than the replay does.
-        let link = match (&self.own[..], &standbys[..]) {
-            ([own], [_]) if all.iter().all(|listed| !listed.is_trusted) => Some(own.address.clone()),
-            _ => None,
+        // A standby's proxy may know its server under another address than the replay does. A needless reload is better than a
+        // standby that differs and can be promoted.
+        let listed: Vec<String> = all.iter().map(|listed| listed.address.clone()).collect();
+        let links_of = |standby: &Upstream| {
+            let mut at_its_port = listed.clone();
+            at_its_port.retain(|address| port_of(address) == port_of(&standby.address));
+            if at_its_port.is_empty() {
+                listed.clone()
+            } else {
+                at_its_port
+            }
         };
         all.extend(standbys.into_iter().chain(masters).map(|upstream| Candidate {
             address: upstream.address.clone(),
             is_master: upstream.is_master,
             is_trusted: true,
             is_tls: Some(upstream.is_tls),
-            link: link.clone().filter(|_| !upstream.is_master),
+            links: if upstream.is_master {
+                Vec::new()
+            } else {
+                links_of(upstream)
+            },
         }));
         all
     }
@@ -111,12 +122,16 @@ impl Servers<'_> {
 
     /// A replay on a host without a cell reaches a cell's server at the cell's host. Other replays have a safer address.
     fn is_port_of_a_cell(&self, address: &str) -> bool {
-        let port = |address: &'_ str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
-        let matches = |u: &Upstream| u.cell_host == host_of(address) && port(&u.address) == port(address);
+        let matches =
+            |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);
         !is_local(address)
             && !self.upstreams.iter().any(|u| self.is_near(u))
             && self.upstreams.iter().any(matches)
     }
+}
+
+fn port_of(address: &str) -> Option<&str> {
+    address.rsplit_once(':').map(|(_, port)| port)
 }
 
 /// Whether an address leads to another place on each host.

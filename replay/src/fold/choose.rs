@@ -3,13 +3,15 @@
 use super::build::{Fold, FoldError};
 use super::candidates::{Candidate, Servers};
 use super::live::{self, Live};
-use crate::config::{COMMIT_POLL_EVERY, FOLD_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT};
+use crate::config::{COMMIT_POLL_EVERY, FOLD_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT};
 use crate::master::Shared;
 use redoubt_client::Description;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsNet;
-use redoubt_types::Offset;
+use redoubt_resp::psync::Auth;
+use redoubt_types::{Offset, ReplId};
 use std::sync::Arc;
+use tokio::io::AsyncRead;
 
 /// The servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> Servers<'_> {
@@ -21,17 +23,17 @@ pub(super) fn servers(shared: &Shared) -> Servers<'_> {
 }
 
 impl Fold<'_> {
-    /// Reads the first candidate that can be compared with a new base.
+    /// Reads the first candidate that can be compared with a new base. Returns the offset for that base too.
     pub(super) async fn live(
         &self,
         journal: &Description,
         version: Option<String>,
-    ) -> Result<(Candidate, Live), FoldError> {
+    ) -> Result<(Candidate, Live, Offset), FoldError> {
         let mut last = FoldError::NoReplica;
         for server in self.wait_for_candidates().await {
             self.say(&format!("reading what {server} holds"));
             match self.read(&server, journal, version.clone()).await {
-                Ok(live) => return Ok((server, live)),
+                Ok((live, committed)) => return Ok((server, live, committed)),
                 Err(error @ FoldError::Journal(_)) => return Err(error),
                 Err(error) => {
                     tracing::warn!("{error}");
@@ -82,8 +84,8 @@ impl Fold<'_> {
         server: &Candidate,
         journal: &Description,
         version: Option<String>,
-    ) -> Result<Live, FoldError> {
-        let auth = self.config.auth.clone().filter(|_| server.is_trusted);
+    ) -> Result<(Live, Offset), FoldError> {
+        let auth = self.auth_for(server);
         let is_withheld = auth.is_none() && self.config.auth.is_some();
         let read = live::read(&self.env_towards(server)?, &server.address, auth, version).await;
         let live = read.map_err(|source| match source {
@@ -95,14 +97,32 @@ impl Fold<'_> {
                 source,
             },
         })?;
-        self.wait_until_committed(server, &live).await?;
-        if live.at <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {
+        let committed = self.wait_until_committed(server, &live).await?;
+        if committed <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {
             return Err(FoldError::NothingNew {
                 server: server.to_string(),
-                at: live.at,
+                at: committed,
             });
         }
-        Ok(live)
+        Ok((live, committed))
+    }
+
+    /// Opens the master's stream at `from`.
+    pub(super) async fn stream_of(
+        &self,
+        master: &Candidate,
+        from: (ReplId, Offset),
+    ) -> Result<impl AsyncRead + Unpin + use<>, FoldError> {
+        let env = self.env_towards(master)?;
+        let opened = live::stream(&env, &master.address, self.auth_for(master), from).await;
+        opened.map_err(|source| FoldError::Live {
+            server: master.to_string(),
+            source,
+        })
+    }
+
+    fn auth_for(&self, server: &Candidate) -> Option<Auth> {
+        self.config.auth.clone().filter(|_| server.is_trusted)
     }
 
     /// The environment whose network reaches `server`.
@@ -118,18 +138,27 @@ impl Fold<'_> {
         }
     }
 
-    /// A master is ahead of the journal, and its last writes may never be committed. The scratch server gets only committed bytes,
-    /// so it could then never reach the master's offset (H19).
-    async fn wait_until_committed(&self, server: &Candidate, live: &Live) -> Result<(), FoldError> {
+    /// Returns the server's offset once that is committed. A base holds only committed writes (H19), so it returns the journal's tail
+    /// if a master stays ahead of it.
+    async fn wait_until_committed(&self, server: &Candidate, live: &Live) -> Result<Offset, FoldError> {
         let env = &self.shared.env;
-        let until = env.now().plus(FOLD_CONFIRM_DEADLINE);
+        let wait = if server.is_master {
+            MASTER_COMMIT_WAIT
+        } else {
+            FOLD_CONFIRM_DEADLINE
+        };
+        let until = env.now().plus(wait);
         loop {
             let journal = self.shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
             let end = journal.lineage.end_of(&live.replid, journal.position.tail);
             if end.is_some_and(|end| live.at <= end) {
-                return Ok(());
+                return Ok(live.at);
             }
-            if journal.lineage.last().replid != live.replid || env.now() >= until {
+            let (is_current, is_late) = (journal.lineage.last().replid == live.replid, env.now() >= until);
+            if is_current && is_late && server.is_master {
+                return Ok(journal.position.tail);
+            }
+            if !is_current || is_late {
                 return Err(FoldError::Lineage {
                     server: server.to_string(),
                     at: live.at,

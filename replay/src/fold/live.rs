@@ -14,7 +14,7 @@ use redoubt_rdb::{Sketch, Transfer, TransferError};
 use redoubt_resp::psync::{Auth, HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
 use redoubt_types::{Offset, ReplId};
 use std::io;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 /// What a live replica holds.
 #[derive(Clone, Debug)]
@@ -62,18 +62,58 @@ pub(super) async fn read(
     auth: Option<Auth>,
     version: Option<String>,
 ) -> Result<Live, LiveError> {
-    let connecting = env.timeout(SERVER_DEADLINE, env.net().connect(address)).await;
-    let mut link = Link {
-        env: env.clone(),
-        conn: connecting??,
-        input: BytesMut::new(),
+    let mut link = Link::connect(env, address).await?;
+    // A history that nobody has: whoever is asked for it gives its all.
+    let stranger = ReplId::from_random(env.random_bytes());
+    let identity = ReplicaIdentity {
+        auth,
+        listening_port: 0,
+        version,
+        rdb_only: true,
     };
-    let (replid, at) = link.ask(auth, version).await?;
+    let (replid, at) = link
+        .ask(identity, stranger, Offset::ZERO)
+        .await?
+        .ok_or(LiveError::Continues)?;
     let content = link.rdb().await?;
     Ok(Live { replid, at, content })
 }
 
+/// Opens the stream of the master at `address`, after the offset `from` of `replid`.
+///
+/// # Errors
+/// [`LiveError`].
+pub(super) async fn stream(
+    env: &Env,
+    address: &str,
+    auth: Option<Auth>,
+    (replid, from): (ReplId, Offset),
+) -> Result<impl AsyncRead + Unpin + use<>, LiveError> {
+    let mut link = Link::connect(env, address).await?;
+    let identity = ReplicaIdentity {
+        auth,
+        listening_port: 0,
+        version: None,
+        rdb_only: false,
+    };
+    match link.ask(identity, replid, from).await? {
+        None => Ok(AsyncReadExt::chain(io::Cursor::new(link.input), link.conn)),
+        Some(_) => Err(LiveError::Refused(format!(
+            "its backlog does not reach back to {from}"
+        ))),
+    }
+}
+
 impl Link {
+    async fn connect(env: &Env, address: &str) -> Result<Self, LiveError> {
+        let connecting = env.timeout(SERVER_DEADLINE, env.net().connect(address)).await;
+        Ok(Link {
+            env: env.clone(),
+            conn: connecting??,
+            input: BytesMut::new(),
+        })
+    }
+
     async fn more(&mut self, within: std::time::Duration) -> Result<(), LiveError> {
         self.input.reserve(RDB_READ_BYTES);
         let read = self.conn.read_buf(&mut self.input);
@@ -83,31 +123,22 @@ impl Link {
         }
     }
 
-    /// Up to its answer to PSYNC: which history its RDB will be of, and at which offset.
+    /// Asks for the stream after `held`. Returns the replid and offset of the RDB that the server sends instead, if it does.
     async fn ask(
         &mut self,
-        auth: Option<Auth>,
-        version: Option<String>,
-    ) -> Result<(ReplId, Offset), LiveError> {
-        let identity = ReplicaIdentity {
-            auth,
-            listening_port: 0,
-            version,
-            rdb_only: true,
-        };
-        // A history that nobody has: whoever is asked for it gives its all.
-        let stranger = ReplId::from_random(self.env.random_bytes());
+        identity: ReplicaIdentity,
+        replid: ReplId,
+        held: Offset,
+    ) -> Result<Option<(ReplId, Offset)>, LiveError> {
         let mut out = BytesMut::new();
-        let mut handshake = ReplicaHandshake::start(identity, stranger, Offset::ZERO, &mut out);
+        let mut handshake = ReplicaHandshake::start(identity, replid, held, &mut out);
         let until = self.env.now().plus(LIVE_ANSWER_DEADLINE);
         loop {
             self.conn.write_all(&out).await?;
             out.clear();
             match handshake.feed(&mut self.input, &mut out)? {
-                Some(HandshakeOutcome::FullResync { replid, offset }) => return Ok((replid, offset)),
-                Some(HandshakeOutcome::Continue { .. }) => {
-                    return Err(LiveError::Continues);
-                }
+                Some(HandshakeOutcome::FullResync { replid, offset }) => return Ok(Some((replid, offset))),
+                Some(HandshakeOutcome::Continue { .. }) => return Ok(None),
                 Some(HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why)) => {
                     return Err(LiveError::Refused(why));
                 }

@@ -3,6 +3,7 @@
 //! It listens on a socket within its own directory only, which nobody but our user may enter. What a killed replay left, server and
 //! directory, is removed when the next one starts ([`clear_litter`]): a directory is somebody's as long as its lock is held.
 
+mod ahead;
 mod content;
 
 pub(crate) use content::{Content, difference, uncertain};
@@ -64,6 +65,8 @@ pub(crate) enum ScratchError {
     Skipped(u64),
     #[error("{0}")]
     History(#[from] HistoryError),
+    #[error("it can't be fed the master's uncommitted writes: {0}")]
+    Ahead(io::Error),
     #[error("its RDB: {0}")]
     Content(#[from] ContentError),
     #[error("its RDB is not what was fed: {0}")]
@@ -202,6 +205,20 @@ impl Scratch {
         here: impl Future<Output = Result<Standpoint, HistoryError>> + Send,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(Standpoint, Content), ScratchError> {
+        let (replid, here) = self.save_at(client, base, goal, here, progress).await?;
+        let content = self.finish(replid, &here, progress).await?;
+        Ok((here, content))
+    }
+
+    /// The first half of [`Scratch::make`]. Returns the replid under which the server was fed.
+    pub(crate) async fn save_at(
+        &mut self,
+        client: &Client,
+        base: Option<Base>,
+        goal: Offset,
+        here: impl Future<Output = Result<Standpoint, HistoryError>> + Send,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(ReplId, Standpoint), ScratchError> {
         let env = self.env.clone();
         let Some(server) = &mut self.server else {
             return Err(ServerError::Closed.into());
@@ -226,12 +243,22 @@ impl Scratch {
         if let Some(skipped) = after.unexpected_error_replies.filter(|n| *n > 0) {
             return Err(ScratchError::Skipped(skipped));
         }
+        Ok((replid, here))
+    }
+
+    /// The second half of [`Scratch::make`]: ends the server, and reads and checks its RDB.
+    pub(crate) async fn finish(
+        &mut self,
+        replid: ReplId,
+        here: &Standpoint,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<Content, ScratchError> {
         // It has ended by itself, or does so now: there is nothing to be done about an error.
         let _gone = self.child.kill().await;
         progress("reading the RDB".to_owned());
-        let content = content::read(&env, self.rdb()).await?;
-        check(&content.summary, replid, &here)?;
-        Ok((here, content))
+        let content = content::read(&self.env, self.rdb()).await?;
+        check(&content.summary, replid, here)?;
+        Ok(content)
     }
 
     async fn answers(&mut self, config: &ScratchConfig) -> Result<Server, ScratchError> {

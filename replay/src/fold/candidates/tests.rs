@@ -83,13 +83,13 @@ fn h19_the_master_is_never_taken_for_a_replica_that_may_be_reloaded() {
     let found = servers("a", &[], &cells).candidates(&[SERVER.to_owned()]);
     assert!(
         matches!(
-            &found[..],
-            [Candidate {
-                is_master: true,
-                link: None,
-                ..
-            }]
-        ),
+                    &found[..],
+                    [Candidate {
+                        is_master: true,
+                        links,
+        ..
+        }] if links.is_empty()
+                ),
         "{found:?}"
     );
 }
@@ -97,9 +97,14 @@ fn h19_the_master_is_never_taken_for_a_replica_that_may_be_reloaded() {
 #[test]
 fn h19_a_standby_that_is_read_through_a_socket_is_reloaded_under_its_announced_address() {
     let cells = [upstream("b", "unix:/run/redis", false)];
-    let found = servers("b", &[(SERVER, false)], &cells).candidates(&[]);
+    let own = [(SERVER, false), ("10.0.0.9:7202", false)];
+    let found = servers("b", &own, &cells).candidates(&[]);
+    assert_eq!(found[2].address, "unix:/run/redis");
+    assert_eq!(found[2].links, own.map(|(address, _)| address));
+
+    let cells = [upstream("b", "localhost:7202", false)];
     assert_eq!(
-        (&*found[1].address, found[1].link.as_deref()),
-        ("unix:/run/redis", Some(SERVER))
+        servers("b", &own, &cells).candidates(&[])[2].links,
+        ["10.0.0.9:7202"]
     );
 }

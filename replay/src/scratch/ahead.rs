@@ -1,0 +1,96 @@
+//! Takes a scratch server beyond the journal's tail, to the offset of a master's RDB.
+//!
+//! A full journal commits nothing until it has a new base, and its master has always executed one more write by then. So no live
+//! server stands at a committed offset. The scratch server first saves the base at the tail. It then gets the master's uncommitted
+//! bytes and saves again. The second RDB is only compared with the master's (H19).
+
+use super::content::{self, Content};
+use super::{RDB, Scratch, ScratchError};
+use crate::config::{FEED_POLL_EVERY, FEED_STALL_MAX, SCRATCH_SAVE_DEADLINE};
+use crate::feed::Feed;
+use crate::server::ServerError;
+use bytes::BytesMut;
+use redoubt_env::Env;
+use redoubt_env::net::{Conn, Listener};
+use redoubt_resp::psync::{MasterHandshake, PsyncAnswer};
+use redoubt_types::{Offset, ReplId};
+use std::io;
+use std::ops::Range;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+
+/// The base waits under this name while the server saves again.
+const KEPT: &str = "base.rdb";
+
+impl Scratch {
+    /// Feeds the bytes `range` of a master's `stream` to the server, which stands at their start under `replid`. Returns the
+    /// server's content at their end. The RDB that the server had saved stays.
+    ///
+    /// # Errors
+    /// [`ScratchError`].
+    pub(crate) async fn content_ahead(
+        &mut self,
+        stream: impl AsyncRead + Unpin,
+        replid: ReplId,
+        range: Range<Offset>,
+    ) -> Result<Content, ScratchError> {
+        let (env, rdb, kept) = (self.env.clone(), self.dir.join(RDB), self.dir.join(KEPT));
+        let server = self.server.as_mut().ok_or(ServerError::Closed)?;
+        env.files().rename(&rdb, &kept).map_err(ScratchError::Ahead)?;
+        let mut listener = env
+            .net()
+            .listen("127.0.0.1:0")
+            .await
+            .map_err(ScratchError::Ahead)?;
+        let (address, password) = (listener.local_addr(), Feed::new_password(&env));
+        server.set_master_password(&password).await?;
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        server.replicate_from(host, port).await?;
+
+        let fed = async {
+            let mut link = accept_replica(&env, &mut listener, &password).await?;
+            let mut answer = BytesMut::new();
+            let from = range.start;
+            PsyncAnswer::Continue { replid, from }.encode(true, &mut answer);
+            link.write_all(&answer).await?;
+            tokio::io::copy(&mut stream.take(range.end.get() - from.get()), &mut link).await?;
+            while server.replication().await.map_err(io::Error::other)?.offset != range.end {
+                env.sleep(FEED_POLL_EVERY).await;
+            }
+            io::Result::Ok(link)
+        };
+        let fed = env.timeout(FEED_STALL_MAX, fed).await.map_err(io::Error::other);
+        let _link = fed.flatten().map_err(ScratchError::Ahead)?;
+        server.save(SCRATCH_SAVE_DEADLINE).await?;
+        let content = content::read(&env, rdb.clone()).await?;
+        env.files().rename(&kept, &rdb).map_err(ScratchError::Ahead)?;
+        Ok(content)
+    }
+}
+
+/// Returns the first connection that sends `password` and then `PSYNC`.
+async fn accept_replica(
+    env: &Env,
+    listener: &mut Box<dyn Listener>,
+    password: &str,
+) -> io::Result<Box<dyn Conn>> {
+    loop {
+        let (mut conn, _) = listener.accept().await?;
+        let asked = async {
+            let (mut handshake, mut input) = (MasterHandshake::new(), BytesMut::new());
+            while conn.read_buf(&mut input).await? > 0 {
+                let mut answers = BytesMut::new();
+                let asked = handshake
+                    .feed(&mut input, &mut answers)
+                    .map_err(io::Error::other)?;
+                conn.write_all(&answers).await?;
+                if asked.is_some() {
+                    return Ok(handshake.has_shown(password));
+                }
+            }
+            io::Result::Ok(false)
+        };
+        if matches!(env.timeout(FEED_STALL_MAX / 8, asked).await, Ok(Ok(true))) {
+            return Ok(conn);
+        }
+    }
+}

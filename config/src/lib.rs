@@ -45,9 +45,12 @@ pub const FILE_VARIABLE: &str = "REDOUBT_CONFIG";
 
 /// The arguments of this process, with what variables and the configuration file add to them, and where that file is.
 ///
+/// Every program begins here, so this also closes the files that the process will create to other users.
+///
 /// # Errors
 /// The code to exit with, when there is nothing more to do: what was asked for is printed, or what is wrong.
 pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
+    redoubt_env::close_new_files_to_others();
     match read::<T>(program, std::env::args_os().collect()) {
         Ok(Asked::Run(args, source)) => Ok((args, source)),
         Ok(Asked::Print(text)) => {

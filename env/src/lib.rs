@@ -18,10 +18,12 @@ mod service_manager;
 pub mod sim_files;
 mod task;
 mod threads;
+mod umask;
 
 pub use open_files::raise_open_files;
 pub use service_manager::ServiceState;
 pub use task::{Elapsed, Task};
+pub use umask::close_new_files_to_others;
 
 use clock::{Clock, RealClock};
 use files::{Files, RealFiles};

@@ -1,5 +1,6 @@
 //! What the user asks for: clusters, rules and instances.
 
+mod capacity;
 mod parse;
 #[cfg(test)]
 mod tests;

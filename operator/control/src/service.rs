@@ -119,24 +119,24 @@ async fn acquire(context: &Context) -> Lease {
 /// Keeps one loop running for each instance and each site. Dropping it ends them and their tasks.
 async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible, String> {
     let mut instances: BTreeMap<String, Task<Result<(), String>>> = BTreeMap::new();
-    let mut sites: Vec<(Arc<dyn Site>, Task<()>)> = Vec::new();
+    let mut sites: BTreeMap<String, (Arc<dyn Site>, Task<()>)> = BTreeMap::new();
     loop {
         let declaration = context.declaration();
-        let current: Vec<_> = declaration
+        let current: BTreeMap<_, _> = declaration
             .sites
             .keys()
-            .filter_map(|name| context.fleet.site(name))
+            .filter_map(|name| Some((name, context.fleet.site(name)?)))
             .collect();
-        sites.retain(|(site, task)| {
-            !task.is_finished() && current.iter().any(|other| Arc::ptr_eq(site, other))
+        sites.retain(|name, (site, task)| {
+            !task.is_finished() && current.get(name).is_some_and(|other| Arc::ptr_eq(site, other))
         });
-        for site in current {
-            if !sites.iter().any(|(other, _)| Arc::ptr_eq(&site, other)) {
-                sites.push((
+        for (name, site) in current {
+            sites.entry(name.clone()).or_insert_with(|| {
+                (
                     Arc::clone(&site),
                     context.env.spawn(async move { site.control().await }),
-                ));
-            }
+                )
+            });
         }
 
         let ended: BTreeMap<_, _>;

@@ -1,5 +1,6 @@
 //! The declaration's file format, and its checks.
 
+use super::capacity::Capacity;
 use super::{Access, Declaration, DeclaredSite, Instance, Patience};
 use redoubt_client::parse_address;
 use redoubt_kubernetes::KubernetesConfig;
@@ -7,7 +8,6 @@ use redoubt_workload::{Address, Cell, Server, Settings, check_name, from_toml};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::ops::Range;
 use std::time::Duration;
 
 /// A journal's leader keeps track of 64 cells, and a move doubles their number for a while.
@@ -31,7 +31,7 @@ struct File {
 #[serde(default, deny_unknown_fields)]
 struct ClusterTable {
     hosts: BTreeMap<String, String>,
-    drain: Vec<String>,
+    drain: BTreeSet<String>,
     kubernetes: Option<KubernetesConfig>,
 }
 
@@ -81,19 +81,15 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
     if file.clusters.is_empty() {
         return Err("no cluster is declared: add a table [clusters.NAME.hosts]".to_owned());
     }
-    let mut sites = Sites::new();
+    let (mut sites, mut capacity) = (Sites::new(), Capacity::default());
     for (name, table) in file.clusters {
-        add_cluster(&mut sites, &name, table).map_err(|why| format!("cluster {name}: {why}"))?;
+        add_cluster(&mut sites, &mut capacity, &name, table)
+            .map_err(|why| format!("cluster {name}: {why}"))?;
     }
     let mut instances = BTreeMap::new();
     for (name, table) in file.instances {
-        let checked = instance(&name, table, &file.rules).and_then(|new| {
-            check_room(&new, &sites)?;
-            instances
-                .values()
-                .try_for_each(|other| check_clash(&new, other, &sites))?;
-            Ok(new)
-        });
+        let checked =
+            instance(&name, table, &file.rules).and_then(|new| capacity.add_instance(&new).map(|()| new));
         let checked = checked.map_err(|why| format!("instance {name}: {why}"))?;
         instances.insert(name, checked);
     }
@@ -111,7 +107,12 @@ fn duration(key: &str, text: &str) -> Result<Duration, String> {
     }
 }
 
-fn add_cluster(sites: &mut Sites, cluster: &str, table: ClusterTable) -> Result<(), String> {
+fn add_cluster(
+    sites: &mut Sites,
+    capacity: &mut Capacity,
+    cluster: &str,
+    table: ClusterTable,
+) -> Result<(), String> {
     if table.hosts.is_empty() == table.kubernetes.is_none() {
         return Err("give it either hosts or kubernetes".to_owned());
     }
@@ -120,15 +121,13 @@ fn add_cluster(sites: &mut Sites, cluster: &str, table: ClusterTable) -> Result<
     }
     let mut add = |name: &str, access| {
         check_name(name)?;
-        if let Some((other, _)) = sites.iter().find(|(_, site)| site.access == access) {
-            return Err(format!("{name} has the same address as {other}"));
-        }
-        let drained = table.drain.iter().any(|host| host == name);
+        let drained = table.drain.contains(name);
         let site = DeclaredSite {
             cluster: cluster.to_owned(),
             access,
             drained,
         };
+        capacity.add_site(name, &site)?;
         match sites.insert(name.to_owned(), site) {
             Some(other) => Err(format!("cluster {} uses the name {name} too", other.cluster)),
             None => Ok(()),
@@ -227,58 +226,4 @@ fn settings(table: toml::Table) -> Result<Settings, String> {
         _ => Err(format!("{key} must be a string, a whole number, true or false")),
     };
     table.into_iter().map(setting).collect()
-}
-
-fn is_kubernetes(cluster: &str, sites: &Sites) -> bool {
-    sites
-        .values()
-        .any(|site| site.cluster == cluster && matches!(site.access, Access::Kubernetes(_)))
-}
-
-fn check_room(instance: &Instance, sites: &Sites) -> Result<(), String> {
-    for (cluster, count) in &instance.containers {
-        let within: Vec<_> = sites.values().filter(|site| site.cluster == *cluster).collect();
-        let hosts = within.iter().filter(|site| !site.drained).count();
-        if within.is_empty() {
-            return Err(format!(
-                "its rule names the cluster {cluster}, which is not declared"
-            ));
-        } else if is_kubernetes(cluster, sites) {
-            if !instance.server.addresses.is_empty() {
-                return Err(format!(
-                    "addresses need hosts; in the Kubernetes cluster {cluster}, clients use a Service"
-                ));
-            }
-        } else if hosts < *count as usize && !instance.delete {
-            return Err(format!(
-                "it needs {count} hosts in {cluster}, which has {hosts} that are not drained"
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Any two instances of a cluster may come to share a host.
-fn check_clash(new: &Instance, other: &Instance, sites: &Sites) -> Result<(), String> {
-    let is_taken = |address: &&Address| other.server.addresses.iter().any(|taken| taken.ip == address.ip);
-    if let Some(address) = new.server.addresses.iter().find(is_taken) {
-        return Err(format!(
-            "instance {} has the address {} too",
-            other.name, address.ip
-        ));
-    }
-    let is_shared =
-        |cluster: &String| other.containers.contains_key(cluster) && !is_kubernetes(cluster, sites);
-    match ports(new).find(|port| ports(other).contains(port)) {
-        Some(port) if new.containers.keys().any(is_shared) => Err(format!(
-            "instance {} uses port {port} too; a cell takes {} ports in a row",
-            other.name,
-            Cell::PORTS
-        )),
-        _ => Ok(()),
-    }
-}
-
-fn ports(instance: &Instance) -> Range<u16> {
-    instance.server.port..instance.server.port + if instance.journal { Cell::PORTS } else { 1 }
 }

@@ -54,6 +54,11 @@ fn a_mistake_is_refused_with_its_place() {
         ("['west']", "['north']", "north, which is not declared"),
         ("['west']", "['east']", "a cluster twice"),
         ("7000", "6383", "carts uses port 6383 too"),
+        (
+            "= 4",
+            "= 4, addresses = ['10.0.0.9/16']",
+            "carts has the address 10.0.0.9 too",
+        ),
         ("/24", "", "not an address with a prefix"),
         ("'one'", "'both'", "addresses need hosts"),
         ("a2:1", "a1:1", "a2 has the same address as a1"),
@@ -64,4 +69,17 @@ fn a_mistake_is_refused_with_its_place() {
         let refusal = parse(FILE.replace(right, wrong).as_bytes()).unwrap_err();
         assert!(refusal.contains(message), "{wrong}: {refusal}");
     }
+}
+
+/// Comparing every pair of these instances or hosts takes longer than any test may run.
+#[test]
+fn a_declaration_of_the_largest_size_is_checked() {
+    const COUNT: usize = 40_000;
+    let lines = |line: fn(usize) -> String| (1..=COUNT).map(line).collect::<String>();
+    let text = format!(
+        "rules.r.master = 'c'\n[clusters.c.hosts]\n{}[instances]\n{}",
+        lines(|n| format!("h{n}='h{n}:1'\n")),
+        lines(|n| format!("i{n}={{rule='r',containers=1,journal=false,port={n}}}\n")),
+    );
+    assert_eq!(parse(text.as_bytes()).unwrap().instances.len(), COUNT);
 }

@@ -1,0 +1,89 @@
+//! Checks that each instance has room, and that no address or port is used twice. Each check is a look-up, so large files stay fast.
+
+use super::{Access, DeclaredSite, Instance};
+use redoubt_kubernetes::KubernetesConfig;
+use redoubt_workload::Cell;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// The sites and instances that were checked so far. Each map leads to the name of the site or instance that uses its key.
+#[derive(Default)]
+pub(super) struct Capacity {
+    clusters: BTreeMap<String, Cluster>,
+    agents: BTreeMap<String, String>,
+    kubernetes: Vec<(KubernetesConfig, String)>,
+    addresses: BTreeMap<IpAddr, String>,
+}
+
+#[derive(Default)]
+struct Cluster {
+    is_kubernetes: bool,
+    /// Hosts that are not drained.
+    hosts: usize,
+    /// Any two instances of a cluster may come to share a host.
+    ports: BTreeMap<u16, String>,
+}
+
+impl Capacity {
+    pub(super) fn add_site(&mut self, name: &str, site: &DeclaredSite) -> Result<(), String> {
+        let cluster = self.clusters.entry(site.cluster.clone()).or_default();
+        cluster.hosts += usize::from(!site.drained);
+        let other = match &site.access {
+            Access::Agent(address) => self.agents.insert(address.clone(), name.to_owned()),
+            Access::Kubernetes(config) => {
+                cluster.is_kubernetes = true;
+                let other = self.kubernetes.iter().find(|(known, _)| *known == **config);
+                let other = other.map(|(_, name)| name.clone());
+                self.kubernetes.push((*config.clone(), name.to_owned()));
+                other
+            }
+        };
+        other.map_or(Ok(()), |other| {
+            Err(format!("{name} has the same address as {other}"))
+        })
+    }
+
+    /// Call this after all sites are added.
+    pub(super) fn add_instance(&mut self, instance: &Instance) -> Result<(), String> {
+        for address in &instance.server.addresses {
+            let other = self.addresses.insert(address.ip, instance.name.clone());
+            if let Some(other) = other.filter(|other| *other != instance.name) {
+                return Err(format!("instance {other} has the address {} too", address.ip));
+            }
+        }
+        for (name, count) in &instance.containers {
+            let cluster = self.clusters.get_mut(name);
+            let cluster =
+                cluster.ok_or_else(|| format!("its rule names the cluster {name}, which is not declared"))?;
+            if !cluster.is_kubernetes {
+                cluster.add_to_hosts(name, instance, *count)?;
+            } else if !instance.server.addresses.is_empty() {
+                return Err(format!(
+                    "addresses need hosts; in the Kubernetes cluster {name}, clients use a Service"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Cluster {
+    fn add_to_hosts(&mut self, name: &str, instance: &Instance, count: u32) -> Result<(), String> {
+        if self.hosts < count as usize && !instance.delete {
+            return Err(format!(
+                "it needs {count} hosts in {name}, which has {} that are not drained",
+                self.hosts
+            ));
+        }
+        let first = instance.server.port;
+        for port in first..first + if instance.journal { Cell::PORTS } else { 1 } {
+            if let Some(other) = self.ports.insert(port, instance.name.clone()) {
+                return Err(format!(
+                    "instance {other} uses port {port} too; a cell takes {} ports in a row",
+                    Cell::PORTS
+                ));
+            }
+        }
+        Ok(())
+    }
+}

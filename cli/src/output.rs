@@ -1,9 +1,10 @@
-//! Standard output and error, and their two forms.
+//! Standard output and error, and their two forms. No control character except the line feed gets through here.
 
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
 use console::Term;
+use redoubt_client::printable_lines;
 use redoubt_env::Env;
 use redoubt_types::{BootTime, JournalName};
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ pub(crate) enum Output {
 /// A line to stdout. Errors are passed over: when nobody reads any more, there is nobody to tell either.
 pub(crate) fn line(text: &str) {
     let mut out = io::stdout().lock();
-    drop(writeln!(out, "{text}"));
+    drop(writeln!(out, "{}", printable_lines(text)));
     drop(out.flush());
 }
 
@@ -41,7 +42,7 @@ pub(crate) fn name_of(journal: &JournalName) -> Option<String> {
 
 /// A line to stderr.
 pub(crate) fn note(text: &str) {
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    drop(writeln!(io::stderr().lock(), "{}", printable_lines(text)));
 }
 
 /// A table without lines.

@@ -9,6 +9,7 @@ use crate::convert;
 use crate::error::ClientError;
 use crate::nodes::Fault;
 use crate::nouns::{Member, NodeIdentity};
+use crate::printable::printable;
 use crate::reason::Reason;
 use crate::refusal::Refused;
 use futures_util::future::join_all;
@@ -48,7 +49,7 @@ enum Plan {
 fn refuse<T>(reason: Reason, message: String) -> Result<T, Refused> {
     Err(Refused {
         reason,
-        message,
+        message: printable(&message),
         ..Refused::default()
     })
 }
@@ -122,12 +123,22 @@ fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
 }
 
 fn found(i: &v1::IdentifyResponse) -> Result<Found, InvalidField> {
-    let identity = convert::identity(i)?;
+    // The names go back to the nodes, and each node looks for its own.
+    let identity = NodeIdentity {
+        name: i.name.clone(),
+        ..convert::identity(i)?
+    };
+    let member = |m: &v1::Member| {
+        convert::member(m).map(|shown| Member {
+            name: m.name.clone(),
+            ..shown
+        })
+    };
     let seed = match (identity.cluster, &i.replid) {
         (Some(cluster), Some(replid)) => Some(Seed {
             cluster,
             replid: redoubt_proto::replid("identity.replid", replid)?,
-            members: i.members.iter().map(convert::member).collect::<Result<_, _>>()?,
+            members: i.members.iter().map(member).collect::<Result<_, _>>()?,
         }),
         _ => None,
     };

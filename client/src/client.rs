@@ -7,6 +7,7 @@ use crate::error::ClientError;
 use crate::health::{Next, Want};
 use crate::nodes::{Fault, Nodes};
 use crate::nouns::{CheckFound, Description, Member, NodeIdentity, NodeStatus, ReplicaReport};
+use crate::printable::printable;
 use crate::reason::Reason;
 use crate::refusal::{Refused, Verdicts};
 use crate::tail::Tailer;
@@ -346,8 +347,8 @@ impl Client {
                     bytes: read.bytes,
                     of: read.of,
                 }),
-                Some(Found::Damage(what)) => told(CheckFound::Damage(what)),
-                Some(Found::Unchecked(why)) => told(CheckFound::Unchecked(why)),
+                Some(Found::Damage(what)) => told(CheckFound::Damage(printable(&what))),
+                Some(Found::Unchecked(why)) => told(CheckFound::Unchecked(printable(&why))),
                 Some(Found::Chain(chain)) => told(CheckFound::Chain(Chain::from_u64(chain))),
                 Some(Found::Refused(refused)) => return Err(Refused::from_wire(&refused).into()),
                 None => return Ok(()),

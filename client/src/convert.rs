@@ -1,9 +1,10 @@
-//! Between wire and nouns, at this crate's edge.
+//! Between wire and nouns, at this crate's edge. Text from the wire becomes [`printable`] here.
 
 use crate::nouns::{
     Cell, Description, DiskStatus, FoldStatus, Grant, Happened, JournalEvent, Member, MemberStanding,
     NodeIdentity, NodeStatus, Position, ReplicaReport, Session, Writer,
 };
+use crate::printable::printable;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, WallTime};
 use std::time::Duration;
@@ -33,7 +34,7 @@ fn session(s: &v1::Session) -> Result<Session, InvalidField> {
         epoch: redoubt_proto::epoch("session.epoch", s.epoch)?,
         run_id: redoubt_proto::run_id("session.run_id", &s.run_id)?,
         at: Offset::new(s.at),
-        server: s.server.clone(),
+        server: printable(&s.server),
     })
 }
 
@@ -52,13 +53,13 @@ pub(crate) fn writer(w: &v1::Writer) -> Result<Writer, InvalidField> {
     Ok(Writer {
         epoch: Epoch::new(w.epoch),
         holder: HolderId::new(w.holder),
-        holder_name: w.holder_name.clone(),
+        holder_name: printable(&w.holder_name),
         lease: Duration::from_millis(w.lease_ms),
         released: w.released,
         session: w.session.as_ref().map(session).transpose()?,
         lease_remaining: w.lease_remaining_ms.map(Duration::from_millis),
         renewed_wall: WallTime::from_ms(w.renewed_wall_ms),
-        holder_address: Some(w.holder_address.clone()).filter(|at| !at.is_empty()),
+        holder_address: Some(printable(&w.holder_address)).filter(|at| !at.is_empty()),
         since: WallTime::from_ms(w.since_wall_ms),
     })
 }
@@ -66,15 +67,15 @@ pub(crate) fn writer(w: &v1::Writer) -> Result<Writer, InvalidField> {
 /// A cell from the wire.
 pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
     Ok(Cell {
-        name: c.name.clone(),
+        name: printable(&c.name),
         holder: redoubt_proto::holder("cell.holder", c.holder)?,
-        address: c.address.clone(),
+        address: printable(&c.address),
         offset: Offset::new(c.offset),
-        unfit: c.unfit.clone(),
-        server: c.server.clone(),
-        settings: c.settings.clone(),
-        sentinel: c.sentinel.clone(),
-        stale_reads: c.stale_reads.clone(),
+        unfit: printable(&c.unfit),
+        server: printable(&c.server),
+        settings: c.settings.iter().map(|text| printable(text)).collect(),
+        sentinel: printable(&c.sentinel),
+        stale_reads: printable(&c.stale_reads),
     })
 }
 
@@ -98,14 +99,14 @@ pub(crate) fn event(e: v1::JournalEvent) -> JournalEvent {
     use v1::journal_event::What;
     let what = match e.what {
         Some(What::Acquired(a)) => Happened::Acquired {
-            cell: a.cell,
-            from: a.from,
+            cell: printable(&a.cell),
+            from: a.from.as_deref().map(printable),
             given_back: a.given_back,
         },
-        Some(What::Released(cell)) => Happened::Released(cell),
+        Some(What::Released(cell)) => Happened::Released(printable(&cell)),
         Some(What::Serves(s)) => Happened::Serves {
-            cell: s.cell,
-            server: s.server,
+            cell: printable(&s.cell),
+            server: printable(&s.server),
             goes_on: s.goes_on,
         },
         Some(What::BaseBytes(bytes)) => Happened::Base(bytes),
@@ -125,13 +126,13 @@ pub(crate) fn event(e: v1::JournalEvent) -> JournalEvent {
 pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidField> {
     Ok(Description {
         cluster: redoubt_proto::cluster_id("description.cluster_id", &d.cluster_id)?,
-        node_name: d.node_name.clone(),
+        node_name: printable(&d.node_name),
         node: redoubt_proto::node_id("description.node_id", d.node_id)?,
         position: position(present("description.position", d.position.as_ref())?)?,
         confirmed: d.confirmed,
         lineage: redoubt_proto::lineage_from(&d.lineage)?,
         writer: writer(present("description.writer", d.writer.as_ref())?)?,
-        leader: d.leader.clone(),
+        leader: d.leader.as_deref().map(printable),
         beginning: Offset::new(d.beginning),
         base: d.base.as_ref().map(redoubt_proto::base_from).transpose()?,
         holds_base: d.holds_base,
@@ -159,10 +160,10 @@ pub(crate) fn identity(i: &v1::IdentifyResponse) -> Result<NodeIdentity, Invalid
         .map(|c| redoubt_proto::cluster_id("identity.cluster_id", c));
     Ok(NodeIdentity {
         node: redoubt_proto::node_id("identity.node_id", i.node_id)?,
-        name: i.name.clone(),
-        address: i.address.clone(),
+        name: printable(&i.name),
+        address: printable(&i.address),
         cluster: cluster.transpose()?,
-        version: i.version.clone(),
+        version: printable(&i.version),
     })
 }
 
@@ -170,8 +171,8 @@ pub(crate) fn identity(i: &v1::IdentifyResponse) -> Result<NodeIdentity, Invalid
 pub(crate) fn member(m: &v1::Member) -> Result<Member, InvalidField> {
     Ok(Member {
         node: redoubt_proto::node_id("member.node_id", m.node_id)?,
-        name: m.name.clone(),
-        address: m.address.clone(),
+        name: printable(&m.name),
+        address: printable(&m.address),
     })
 }
 
@@ -186,11 +187,11 @@ pub(crate) fn member_to(m: &Member) -> v1::Member {
 
 fn report(r: &v1::ReplicaReport) -> Result<ReplicaReport, InvalidField> {
     Ok(ReplicaReport {
-        address: r.address.clone(),
+        address: printable(&r.address),
         acked: Offset::new(r.acked),
         sent: Offset::new(r.sent),
         replid: redoubt_proto::replid("report.replid", &r.replid)?,
-        state: r.state.clone(),
+        state: printable(&r.state),
         full_syncs: r.full_syncs,
     })
 }
@@ -209,7 +210,7 @@ pub(crate) fn report_to(r: &ReplicaReport) -> v1::ReplicaReport {
 
 fn disk(d: &v1::DiskStatus) -> DiskStatus {
     DiskStatus {
-        condition: d.condition.clone(),
+        condition: printable(&d.condition),
         rot_met: d.rot_met,
         ranges_repaired: d.ranges_repaired,
         copies_mended: d.copies_mended,
@@ -230,23 +231,23 @@ fn standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidField> {
 pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField> {
     let replicas = s.replicas.iter().map(|r| {
         let seen = report(present("replica.report", r.report.as_ref())?)?;
-        Ok((r.replay.clone(), seen, Duration::from_millis(r.age_ms)))
+        Ok((printable(&r.replay), seen, Duration::from_millis(r.age_ms)))
     });
     Ok(NodeStatus {
         identity: identity(present("status.identity", s.identity.as_ref())?)?,
-        role: s.role.clone(),
-        leader: s.leader.clone(),
+        role: printable(&s.role),
+        leader: s.leader.as_deref().map(printable),
         description: s.description.as_ref().map(description).transpose()?,
         members: s.members.iter().map(member).collect::<Result<_, _>>()?,
         replicas: replicas.collect::<Result<_, InvalidField>>()?,
         disk: s.disk.as_ref().map(disk).unwrap_or_default(),
         fold: s.fold.as_ref().map(|f| FoldStatus {
-            state: f.state.clone(),
-            replay: f.replay.clone(),
-            message: f.message.clone(),
+            state: printable(&f.state),
+            replay: printable(&f.replay),
+            message: printable(&f.message),
             bytes_since_base: f.bytes_since_base,
             failures: f.failures,
-            differing: f.differing.clone(),
+            differing: f.differing.iter().map(|text| printable(text)).collect(),
         }),
         standings: s.standings.iter().map(standing).collect::<Result<_, _>>()?,
         cells: s

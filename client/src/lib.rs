@@ -24,6 +24,7 @@ mod convert;
 mod error;
 mod health;
 mod nouns;
+mod printable;
 mod reason;
 mod refusal;
 
@@ -40,6 +41,7 @@ pub use nouns::{
     JournalEvent, Member, MemberStanding, NodeIdentity, NodeStatus, Position, Renewed, ReplicaReport,
     Session, Writer,
 };
+pub use printable::{printable, printable_lines};
 pub use reason::Reason;
 pub use redoubt_proto::{ADOPTED, ADOPTING};
 pub use tail::{TailEvent, TailedEntry, Tailer};

@@ -5,6 +5,7 @@ use crate::convert;
 use crate::error::{ClientError, WriterError};
 use crate::nodes::Fault;
 use crate::nouns::Member;
+use crate::printable::printable;
 use crate::refusal::Refused;
 use redoubt_proto::v1;
 use redoubt_proto::v1::replace_member_response::Outcome;
@@ -109,7 +110,7 @@ impl Client {
                 .within(STEP_DEADLINE, cluster.replace_member(request))
                 .await?;
             match answer.outcome {
-                Some(Outcome::GoesOn(how_far)) => Ok(Answered::Done(Replacing::GoesOn(how_far))),
+                Some(Outcome::GoesOn(how_far)) => Ok(Answered::Done(Replacing::GoesOn(printable(&how_far)))),
                 Some(Outcome::Done(_)) => Ok(Answered::Done(Replacing::Done)),
                 Some(Outcome::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
                 None => Err(Fault("its answer to ReplaceMember is empty".to_owned())),
@@ -140,7 +141,7 @@ impl Client {
                 .within(STEP_DEADLINE, cluster.change_member(request))
                 .await?;
             match answer.outcome {
-                Some(Outcome::GoesOn(how_far)) => Ok(Answered::Done(Replacing::GoesOn(how_far))),
+                Some(Outcome::GoesOn(how_far)) => Ok(Answered::Done(Replacing::GoesOn(printable(&how_far)))),
                 Some(Outcome::Done(_)) => Ok(Answered::Done(Replacing::Done)),
                 Some(Outcome::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
                 None => Err(Fault("its answer to ChangeMember is empty".to_owned())),

@@ -2,6 +2,7 @@
 //! nodes' health.
 
 use crate::health::{Health, Hunt, Next, Want};
+use crate::printable::printable;
 use hyper_util::rt::TokioIo;
 use redoubt_env::{Env, planted};
 use redoubt_proto::v1::catalog_client::CatalogClient;
@@ -27,7 +28,7 @@ pub(crate) struct Fault(pub(crate) String);
 
 impl From<Status> for Fault {
     fn from(status: Status) -> Self {
-        let mut text = status.message().to_owned();
+        let mut text = printable(status.message());
         // tonic often says no more than "transport error"; the cause is at the end of the chain.
         let cause = std::iter::successors(status.source(), |e| (*e).source()).last();
         if let Some(cause) = cause

@@ -3,6 +3,7 @@
 use crate::error::{ClientError, WriterError};
 use crate::nodes::{FORBIDDEN, Fault, Nodes};
 use crate::nouns::Position;
+use crate::printable::printable;
 use crate::reason::Reason;
 use redoubt_proto::v1;
 use redoubt_types::limits::ROUND_PAUSE_MAX;
@@ -38,8 +39,8 @@ impl Refused {
     pub(crate) fn from_wire(r: &v1::Refusal) -> Self {
         Refused {
             reason: Reason::from_wire(r.reason),
-            message: r.message.clone(),
-            leader: r.leader.clone(),
+            message: printable(&r.message),
+            leader: r.leader.as_deref().map(printable),
             position: r.position.as_ref().and_then(|p| crate::convert::position(p).ok()),
             retry_after: r.retry_after_ms.map(Duration::from_millis),
             is_from_catalog: false,

@@ -6,6 +6,7 @@ use crate::error::ClientError;
 use crate::health::{Health, Hunt, Next, Want};
 use crate::nodes::Fault;
 use crate::nouns::{JournalEvent, Writer};
+use crate::printable::printable;
 use crate::refusal::{Refused, Scope};
 use redoubt_proto::v1;
 use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
@@ -158,7 +159,7 @@ impl WriterWatch {
                         }
                         Err(why) => why.to_string(),
                     },
-                    v1::watch_writer_response::Event::Refused(refused) => refused.message,
+                    v1::watch_writer_response::Event::Refused(refused) => printable(&refused.message),
                 },
                 Ok(Ok(_)) => "it ended the stream".to_owned(),
                 Ok(Err(status)) => Fault::from(status).0,

@@ -4,6 +4,7 @@
 
 use crate::convert;
 use crate::nouns::{Member, NodeStatus, Writer};
+use crate::printable::printable;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{ClusterId, JournalName, Offset, Quota};
 
@@ -97,9 +98,10 @@ impl NodeList {
             .node
             .as_ref()
             .ok_or_else(|| InvalidField::new("list.node", "is missing"))?;
-        let journals = list.journals.iter().map(|listed| journal(&node.name, listed));
+        let name = printable(&node.name);
+        let journals = list.journals.iter().map(|listed| journal(&name, listed));
         Ok(NodeList {
-            node: node.name.clone(),
+            node: name.clone(),
             confirmed: list.confirmed,
             has_catalog: true,
             journals: journals.collect::<Result<_, _>>()?,
@@ -164,9 +166,9 @@ fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, Inva
             .iter()
             .map(|c| copy(node, c))
             .collect::<Result<_, _>>()?,
-        troubles: Vec::from_iter(trouble.map(|why| (node.to_owned(), why.to_owned()))),
+        troubles: Vec::from_iter(trouble.map(|why| (node.to_owned(), printable(why)))),
         members_done: listed.members_done,
-        members_note: listed.members_note.clone(),
+        members_note: printable(&listed.members_note),
     })
 }
 
@@ -178,12 +180,12 @@ fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField>
         cluster: cluster
             .map(|id| redoubt_proto::cluster_id("copy.cluster_id", id))
             .transpose()?,
-        role: copy.role.clone(),
+        role: printable(&copy.role),
         members: members.map(convert::member).collect::<Result<_, _>>()?,
         tail: Offset::new(copy.tail),
         writer: copy.writer.as_ref().map(convert::writer).transpose()?,
         disk_bytes: Some(copy.disk_bytes),
-        condition: copy.condition.clone(),
+        condition: printable(&copy.condition),
         term: copy.term,
     })
 }

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::{report, service};
 use clap::{Parser, Subcommand, ValueEnum};
-use redoubt_client::{parse_listed_address, refuse_url};
+use redoubt_client::{parse_listed_address, printable_lines, refuse_url};
 use redoubt_config::{Program, Service, Source};
 use redoubt_env::Env;
 use redoubt_executor::ExecutorFlags;
@@ -106,7 +106,11 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // A closed pipe leaves nobody to tell.
-            let _ = writeln!(std::io::stderr(), "error: {error}");
+            let _ = writeln!(
+                std::io::stderr(),
+                "error: {}",
+                printable_lines(&error.to_string())
+            );
             ExitCode::FAILURE
         }
     }

@@ -7,9 +7,11 @@ use crate::program::Output;
 use crate::quorum;
 use crate::record::Record;
 use futures_util::future::join_all;
+use redoubt_client::printable;
 use redoubt_members::{Plan, Service};
 use redoubt_store::{Entries, Reader};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +68,7 @@ pub(crate) async fn plan(context: &Arc<Context>) -> Result<String, String> {
         ),
     }
     match context.flags.output {
-        Output::Json => Ok(encode(&report)? + "\n"),
+        Output::Json => Ok(line(encode(&report)?)),
         Output::Text => Ok(report.text()),
     }
 }
@@ -84,8 +86,12 @@ async fn plan_instances(
     }
     let declaration = context.declaration();
     let mut records: Vec<Record> = decode_all(entries, RECORDS)?;
+    let recorded: BTreeSet<_> = records
+        .iter()
+        .map(|record| record.instance.name.clone())
+        .collect();
     for (name, instance) in &declaration.instances {
-        match records.iter().any(|record| record.instance.name == *name) {
+        match recorded.contains(name) {
             true => {}
             false if instance.delete => {
                 report.note(name, "it is deleted, and can be taken out of the declaration")
@@ -150,7 +156,7 @@ impl Report {
     fn text(&self) -> String {
         let masters = self.instances.iter().filter_map(|one| {
             Some(format!(
-                "{}: the master is {} at {}\n",
+                "{}: the master is {} at {}",
                 one.name,
                 one.master.as_ref()?,
                 one.address.as_ref()?
@@ -159,13 +165,18 @@ impl Report {
         let tasks = self
             .tasks
             .iter()
-            .map(|task| format!("{}: next: {} ({})\n", task.subject, task.what, task.why));
+            .map(|task| format!("{}: next: {} ({})", task.subject, task.what, task.why));
         let notes = self
             .notes
             .iter()
-            .map(|note| format!("{}: {}\n", note.subject, note.text));
-        let verdict = self.settled.then(|| "Everything is as declared.\n".to_owned());
-        masters.chain(tasks).chain(notes).chain(verdict).collect()
+            .map(|note| format!("{}: {}", note.subject, note.text));
+        let verdict = self.settled.then(|| "Everything is as declared.".to_owned());
+        masters
+            .chain(tasks)
+            .chain(notes)
+            .chain(verdict)
+            .map(line)
+            .collect()
     }
 }
 
@@ -178,8 +189,8 @@ pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
         quorum::observe(context, service, &mut members).await;
     }
     let events: Vec<Event> = decode_all(&read_store(context).await?, EVENTS)?;
-    let line = |event: &Event| match context.flags.output {
-        Output::Json => Ok(encode(event)? + "\n"),
+    let text = |event: &Event| match context.flags.output {
+        Output::Json => encode(event),
         Output::Text => {
             let Event {
                 heading,
@@ -189,7 +200,7 @@ pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
                 ..
             } = event;
             Ok(format!(
-                "{at} task {} {}: {} ({}): {}: {outcome}\n",
+                "{at} task {} {}: {} ({}): {}: {outcome}",
                 heading.task,
                 heading.subject,
                 heading.what,
@@ -198,7 +209,12 @@ pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
             ))
         }
     };
-    events.iter().map(line).collect()
+    events.iter().map(|event| text(event).map(line)).collect()
+}
+
+/// One line of output. Agents and servers have chosen parts of `text`.
+fn line(text: String) -> String {
+    printable(&text) + "\n"
 }
 
 async fn read_store(context: &Context) -> Result<Entries, String> {
@@ -211,4 +227,16 @@ async fn read_store(context: &Context) -> Result<Entries, String> {
         .await
         .cloned()
         .map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_control_characters_of_an_agent_are_escaped() {
+        let mut report = Report::default();
+        report.wait("orders", "\x1b[2J\nforged".to_owned());
+        assert_eq!(report.text(), "orders: \\u001b[2J\\u000aforged\n");
+    }
 }

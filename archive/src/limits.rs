@@ -47,6 +47,8 @@ pub(crate) const BASES_EVERY: Duration = Duration::from_secs(10);
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Objects that a reader keeps: the one that is read, and the next. Two readers walk side by side in a restore, a third is slack.
 pub(crate) const RECENT_OBJECTS: usize = 3;
+/// Objects that tails are in the middle of, for all tails together. More tails at different places take turns, and fetch objects again.
+pub(crate) const OPEN_OBJECTS: usize = 4;
 /// What a verification reads by itself at most, bytes a second: a terabyte in nine hours, and nobody notices.
 pub const VERIFY_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
 /// Bytes in the pipe between a client and an archive that it reads as a node.

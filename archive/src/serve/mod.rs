@@ -4,13 +4,16 @@
 //! opened for that, so nobody else on the machine can read along.
 
 mod fetch;
+mod open;
 mod pipe;
 mod service;
 mod tail;
 
 use crate::contents::Contents;
+use crate::format::Stretch;
 use crate::store::{ArchiveError, Shelf};
 use fetch::Fetcher;
+use open::OpenObjects;
 use pipe::Pipe;
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
@@ -26,6 +29,7 @@ struct View {
     /// As of the last look.
     known: watch::Receiver<Arc<Contents>>,
     fetcher: Fetcher,
+    open: OpenObjects<Stretch>,
     shelf: Shelf,
 }
 
@@ -50,6 +54,7 @@ async fn serve_shelf(env: &Env, shelf: Shelf) -> Result<Env, ArchiveError> {
         env: env.clone(),
         known,
         fetcher: Fetcher::new(env.clone(), shelf.clone()),
+        open: OpenObjects::new(),
         shelf,
     };
     let pipe = Pipe::open(env, service::ArchiveService::new(view), looking);

@@ -2,6 +2,7 @@
 
 use super::View;
 use super::fetch::{Fetched, Wanted};
+use super::open::Claim;
 use super::service::refusal;
 use crate::format::Stretch;
 use crate::store::ArchiveError;
@@ -75,7 +76,7 @@ struct Cursor {
     /// For a reader that does not follow: where it ends.
     until: Option<Offset>,
     /// The object that is read, and the next entry in it.
-    open: Option<(Arc<Stretch>, usize)>,
+    open: Option<(Claim<Stretch>, usize)>,
     coming: Option<(Wanted, Fetched)>,
     /// Where the reader was told that there is no more.
     marked: Option<Offset>,
@@ -121,8 +122,9 @@ impl Cursor {
 
     /// The next entry of the object that is open.
     fn entry(&mut self) -> Option<v1::TailEntry> {
-        let (stretch, next) = self.open.as_mut()?;
-        while let Some(tailed) = stretch.entries.get(*next) {
+        let (claim, next) = self.open.as_mut()?;
+        let stretch = self.view.open.read(claim);
+        while let Some(tailed) = stretch.as_ref().and_then(|stretch| stretch.entries.get(*next)) {
             *next += 1;
             let end = tailed.entry.as_ref().map(|e| e.start + e.payload.len() as u64);
             if let Some(end) = end.map(Offset::new).filter(|end| *end > self.at) {
@@ -176,7 +178,7 @@ impl Cursor {
         } else if known.spans.contains(&end) {
             drop(self.view.fetcher.fetch((end, end)));
         }
-        self.open = Some((stretch, 0));
+        self.open = Some((self.view.open.keep(stretch), 0));
         Ok(true)
     }
 }

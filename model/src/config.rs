@@ -49,6 +49,14 @@ named! {
         HandOver = "handover",
         /// A replica is not fed for so long that its cell gives the epoch back.
         FeedStalls = "stall",
+        /// A replay feeds its server no more, while the cell's proxy lives on.
+        ReplayHangs = "hang",
+        /// Another program answers at the address of a cell that does not serve.
+        StrangerAtAddress = "stranger",
+        /// A proxy starts, and first hears a node of another cluster that has no quorum.
+        NodeOfOtherCluster = "other_cluster",
+        /// A client connects to a replica itself, and not to a proxy.
+        DirectClient = "direct",
     }
 }
 
@@ -110,6 +118,14 @@ named! {
         ForwardsTwice = "forwards_twice",
         /// A request whose connection to the serving cell broke is sent to a cell again.
         ForwardsAgain = "forwards_again",
+        /// A standby forwards to a program that has not confirmed the writer's holder id (H26).
+        ForwardsWithoutProof = "forwards_without_proof",
+        /// A proxy keeps the first cluster id that it hears, although no quorum has confirmed it (H26).
+        PinsUnconfirmedCluster = "pins_unconfirmed_cluster",
+        /// A promotion leaves the server's other clients connected (H27).
+        PromotionKeepsClients = "promotion_keeps_clients",
+        /// A cell keeps the lease although its takeover makes no progress (H18).
+        KeepsLeaseWithoutProgress = "keeps_lease_without_progress",
     }
 }
 
@@ -138,7 +154,7 @@ pub struct Config {
     pub is_calm: bool,
     /// Whether a cell that hands over first has its server write nothing by itself any more.
     pub pauses: bool,
-    /// Whether each cell must be able to serve again, from every 100th moment, if nothing fails any more.
+    /// Whether each cell must be able to serve again, from a sample of the moments, if nothing fails any more.
     pub recovers: bool,
     /// Whether only what a client can see counts as wrong.
     pub clients_only: bool,

@@ -29,6 +29,10 @@ impl Recovery {
 
     /// A sentence if the cell can never serve again.
     pub(crate) fn is_stuck(&mut self, from: &State, config: &Config) -> Option<String> {
+        // A cell whose replay hangs need not serve. The other one must.
+        if from.servers[self.cell].is_unfed {
+            return None;
+        }
         let mut config = config.clone();
         config.epochs = from.journal.epoch + 3;
         let mut first = *from;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// Of how many moments one is asked whether cells can serve again.
+/// Of how many moments one is asked whether cells can serve again. So many first moments are all asked, or a small world would go unchecked.
 const RECOVERY_EVERY: usize = 100;
 
 /// What a search found.
@@ -89,7 +89,7 @@ pub fn search(config: &Config, states_max: usize) -> Outcome {
             let mut wrong = broken_by_step(&state, &step.next);
             if seen.insert(fingerprint(&step.next)) {
                 wrong = wrong.or_else(|| broken(&step.next, config));
-                if config.recovers && ways.len() % RECOVERY_EVERY == 0 {
+                if config.recovers && (ways.len() < RECOVERY_EVERY || ways.len() % RECOVERY_EVERY == 0) {
                     let mut stuck = recoveries
                         .iter_mut()
                         .filter_map(|r| r.is_stuck(&step.next, config));

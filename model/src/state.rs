@@ -28,6 +28,10 @@ pub(crate) struct Server {
     pub(crate) has_gap: bool,
     /// It writes nothing until it is a replica, or its cell serves again.
     pub(crate) is_paused: bool,
+    /// Its replay feeds it no more.
+    pub(crate) is_unfed: bool,
+    /// A client is connected to it directly.
+    pub(crate) has_client: bool,
 }
 
 /// Where a proxy is on the one way to become master.
@@ -151,6 +155,8 @@ pub(crate) struct State {
     pub(crate) requests: List<Request, 6>,
     /// Replids given so far.
     pub(crate) replids: u8,
+    /// The proxies that have pinned the id of another cluster: a bit for each.
+    pub(crate) misbound: u8,
     /// How often each fault may still happen.
     pub(crate) faults: [u8; FAULTS],
 }
@@ -242,6 +248,7 @@ impl State {
     /// The process of `proxy` is gone, with the connections of those whose requests it passed on, and with its right to renew a claim.
     pub(crate) fn end_process(&mut self, proxy: usize, config: &Config) {
         self.end_session(proxy, config);
+        self.misbound &= !(1 << proxy);
         if self.journal.holder as usize == proxy {
             self.journal.holder = NOBODY;
         }

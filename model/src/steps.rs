@@ -11,7 +11,7 @@ mod takeover;
 
 use crate::config::{Config, Fault};
 use crate::message::{Body, Message};
-use crate::state::State;
+use crate::state::{Phase, Proxy, State};
 use std::fmt;
 
 /// Who does something.
@@ -120,7 +120,12 @@ impl Steps<'_> {
 
     /// One clock for all: what differs between clocks is a matter of the lease's margin.
     fn time(&mut self) {
-        if self.config.is_calm {
+        // The renewals of a healthy proxy whose replay hangs are never late, so only that proxy can end its lease.
+        let renews = |(at, proxy): (usize, &Proxy)| {
+            let is_current = proxy.epoch == self.state.journal.epoch;
+            proxy.phase == Phase::Feeding && is_current && self.state.server_of(at).is_unfed
+        };
+        if self.config.is_calm || self.state.proxies.iter().enumerate().any(renews) {
             return;
         }
         let mut next = *self.state;

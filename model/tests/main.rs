@@ -123,6 +123,25 @@ fn clients_come_to_any_cell() {
     holds("forwards=1 handover=1 reads=0");
 }
 
+#[test]
+fn a_takeover_without_progress_leaves_the_lease_to_the_other_cell() {
+    let outcome = holds("hang=1 recovers=1 reads=0 messages=1");
+    assert!(outcome.taken["makes no progress, and gives its epoch back"] > 0);
+}
+
+#[test]
+fn strangers_get_no_client_and_bind_no_proxy() {
+    let outcome = holds("stranger=1 forwards=1 reads=0 messages=1");
+    assert!(outcome.taken["comes back, since a stranger can't confirm the holder id"] > 0);
+    holds("other_cluster=1 recovers=1 proxies=1 reads=0 messages=1");
+}
+
+#[test]
+fn a_promoted_server_has_no_client_of_its_own() {
+    let outcome = holds("direct=1 reads=0 messages=1");
+    assert!(outcome.taken["gets a client of its own"] > 0 && outcome.taken["promotes its server"] > 0);
+}
+
 /// A world with a broken rule, and words of what is wrong in it. Only what clients can see counts, but where that takes too long to find.
 const BROKEN: &[(&str, &str)] = &[
     (
@@ -179,6 +198,22 @@ const BROKEN: &[(&str, &str)] = &[
     (
         "bug=forwards_again forwards=1 handover=1 reads=0 messages=1",
         "is in the journal twice",
+    ),
+    (
+        "bug=forwards_without_proof stranger=1 forwards=1 reads=0 messages=1",
+        "is dirty",
+    ),
+    (
+        "bug=pins_unconfirmed_cluster other_cluster=1 recovers=1 proxies=1 reads=0 messages=1",
+        "can never serve again",
+    ),
+    (
+        "bug=promotion_keeps_clients direct=1 reads=0 messages=1",
+        "is dirty",
+    ),
+    (
+        "bug=keeps_lease_without_progress hang=1 recovers=1 reads=0 messages=1",
+        "can never serve again",
     ),
 ];
 

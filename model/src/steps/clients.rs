@@ -5,7 +5,7 @@
 
 use super::servers::SERVER_BYTES_MAX;
 use super::{Steps, Who};
-use crate::config::Bug;
+use crate::config::{Bug, Fault};
 use crate::state::{Progress, Request, State};
 
 impl Steps<'_> {
@@ -63,6 +63,25 @@ impl Steps<'_> {
                 self.set(at, "comes to a cell that does not serve", waits);
             }
         }
+        self.ask_directly(at, request);
+    }
+
+    /// A replica promises its own clients nothing, and refuses their writes. A master answers them at once, and no gate holds the reply (H27).
+    fn ask_directly(&mut self, at: usize, request: Request) {
+        for (number, server) in self.state.servers.into_iter().enumerate() {
+            if server.has_client && server.is_master && server.data.len() < SERVER_BYTES_MAX {
+                let mut next = *self.state;
+                if self.is_write(at) {
+                    next.servers[number].write(at as u8 + 1);
+                }
+                next.requests[at] = Request {
+                    progress: Progress::Released,
+                    sees: next.servers[number].data.effects(),
+                    ..request
+                };
+                self.add(Who::Client(at), "is answered by a server directly", next);
+            }
+        }
     }
 
     fn sent_by(&self, cell: usize, request: Request) -> Request {
@@ -107,6 +126,9 @@ impl Steps<'_> {
     fn arrive(&mut self, at: usize) {
         let request = self.state.requests[at];
         let cell = request.proxy as usize;
+        if !self.state.proxies[cell].serves() {
+            self.meet_stranger(at);
+        }
         if self.state.proxies[cell].is_open() {
             self.set(
                 at,
@@ -122,6 +144,25 @@ impl Steps<'_> {
             };
             self.set(at, "comes back, since that cell does not serve", back);
         }
+    }
+
+    /// The program at the writer's address holds none of this journal's data, and does not know the writer's holder id (H26).
+    fn meet_stranger(&mut self, at: usize) {
+        let Some(mut next) = self.fault(Fault::StrangerAtAddress) else {
+            return;
+        };
+        let (request, what) = (&mut next.requests[at], "is passed on to a stranger, and answered");
+        if self.config.has(Bug::ForwardsWithoutProof) {
+            request.progress = Progress::Released;
+            request.sees = u8::from(self.is_write(at)) << (at + 1);
+            return self.add_fault(Who::Client(at), what, next);
+        }
+        request.progress = Progress::AtDoor;
+        self.add_fault(
+            Who::Client(at),
+            "comes back, since a stranger can't confirm the holder id",
+            next,
+        );
     }
 
     fn execute(&mut self, at: usize) {

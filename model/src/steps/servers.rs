@@ -55,6 +55,7 @@ impl Steps<'_> {
             self.master_faults(at);
         } else {
             self.replica(at);
+            self.replica_faults(at);
         }
         self.restart(at);
         self.outsiders(at);
@@ -63,6 +64,9 @@ impl Steps<'_> {
     /// The replay answers a PSYNC with the newest replid, closes a link where that began, and feeds (H15).
     fn replica(&mut self, at: usize) {
         let (server, journal) = (self.state.servers[at], &self.state.journal);
+        if server.is_unfed {
+            return;
+        }
         let last = journal.last_replid();
         let mut next = *self.state;
         let fed = &mut next.servers[at];
@@ -74,6 +78,7 @@ impl Steps<'_> {
                 offset: journal.stream.len(),
                 data: journal.stream,
                 link: last,
+                has_client: server.has_client,
                 ..Server::default()
             };
             "has loaded a full sync"
@@ -107,6 +112,17 @@ impl Steps<'_> {
             return;
         };
         self.add(Who::Server(at), what, next);
+    }
+
+    fn replica_faults(&mut self, at: usize) {
+        if let Some(mut next) = self.fault(Fault::ReplayHangs) {
+            next.servers[at].is_unfed = true;
+            self.add_fault(Who::Server(at), "is fed no more, since its replay hangs", next);
+        }
+        if let Some(mut next) = self.fault(Fault::DirectClient) {
+            next.servers[at].has_client = true;
+            self.add_fault(Who::Server(at), "gets a client of its own", next);
+        }
     }
 
     fn master_faults(&mut self, at: usize) {

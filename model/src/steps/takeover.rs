@@ -19,11 +19,14 @@ impl Steps<'_> {
     pub(super) fn takeover(&mut self, at: usize) {
         let proxy = self.state.proxies[at];
         self.be_killed(at);
+        self.hear_other_cluster(at);
         let is_on_its_way = proxy.phase < Phase::Serving;
         if is_on_its_way && proxy.epoch > 0 && proxy.epoch != self.state.journal.epoch {
             self.end(at, "learns that another cell has an epoch", *self.state);
         }
         match proxy.phase {
+            // The nodes refuse every request that names another cluster.
+            Phase::Idle if self.state.misbound >> at & 1 == 1 => {}
             Phase::Idle => self.begin(at),
             Phase::Acquiring if self.state.under_way(at, |_| true) == 0 => {
                 self.end(at, "gives its claim up", *self.state);
@@ -61,6 +64,20 @@ impl Steps<'_> {
             next.end_process(at, self.config);
             self.add_fault(Who::Cell(at), "its proxy is killed, and starts again", next);
         }
+    }
+
+    /// A process keeps its cluster id for life, so it takes only one that a quorum has confirmed (H26).
+    fn hear_other_cluster(&mut self, at: usize) {
+        let Some(mut next) = self.fault(Fault::NodeOfOtherCluster) else {
+            return;
+        };
+        next.end_process(at, self.config);
+        let mut what = "starts again, and ignores a cluster id that no quorum confirms";
+        if self.config.has(Bug::PinsUnconfirmedCluster) {
+            next.misbound |= 1 << at;
+            what = "starts again, and pins a cluster id that no quorum confirms";
+        }
+        self.add_fault(Who::Cell(at), what, next);
     }
 
     fn begin(&mut self, at: usize) {
@@ -120,6 +137,9 @@ impl Steps<'_> {
         let is_fed = server.offset == proxy.base.len() || self.config.has(Bug::PromotesTooEarly);
         let is_linked = server.link == self.state.journal.last_replid();
         if !is_fed || !(is_linked || self.config.has(Bug::PromotesWithoutLink)) {
+            if server.is_unfed && !self.config.has(Bug::KeepsLeaseWithoutProgress) {
+                self.give_back(at, "makes no progress, and gives its epoch back", *self.state);
+            }
             return;
         }
         let mut next = *self.state;
@@ -138,6 +158,7 @@ impl Steps<'_> {
             return self.end(at, "finds another server than it had", *self.state);
         }
         let mut next = *self.state;
+        next.servers[at % 2].has_client &= self.config.has(Bug::PromotionKeepsClients);
         if server.is_master {
             next.proxies[at].capture_replid = server.second_replid;
         } else {

@@ -162,6 +162,9 @@ pub(crate) enum Command {
         /// The journal.
         #[arg(long, default_value = "default", value_parser = JournalName::parse)]
         journal: JournalName,
+        /// Refuse any other running cluster than this one.
+        #[arg(long, value_name = "CLUSTER-ID")]
+        cluster: Option<ClusterId>,
         /// How to print it.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,

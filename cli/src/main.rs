@@ -177,12 +177,13 @@ async fn run(env: &Env, command: Command) -> Result<(), Failure> {
             path: None,
             endpoints,
             journal,
+            cluster,
             output,
         } => {
             let journal = Journal {
                 endpoints: endpoints.clone(),
                 journal,
-                cluster: None,
+                cluster,
             };
             verify::cluster::run(&client(env, journal), &endpoints, output).await
         }

@@ -6,9 +6,11 @@ use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::{client, duration};
 use redoubt_client::{
-    Client, ClientConfig, Follows, Member, MemberChange, MemberStanding, Reason, Replacing, WriterError,
+    Client, ClientConfig, Follows, Member, MemberChange, MemberStanding, NodeStatus, Reason, Replacing,
+    WriterError,
 };
 use redoubt_env::Env;
+use redoubt_types::ClusterId;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
     let journal = command.journal_mut();
     *journal = crate::journal::default_of(env, journal.clone()).await?;
     match command {
-        MemberCommand::List { journal, output } => list(&client(env, journal), output).await,
+        MemberCommand::List { journal, output } => list(env, journal, output).await,
         MemberCommand::Add {
             journal,
             new,
@@ -192,15 +194,16 @@ async fn go_on(
     }
 }
 
-/// The members as the leader sees them; none if it does not answer.
-async fn standings(client: &Client) -> Vec<MemberStanding> {
+/// The members as the leader sees them; none if it does not answer, or belongs to another cluster than `cluster`.
+async fn standings(client: &Client, cluster: Option<ClusterId>) -> Vec<MemberStanding> {
     let asked = client.status().await.into_iter();
-    let standings = asked.filter_map(|(_, status)| Some(status.ok()?.standings));
+    let is_ours = |status: &NodeStatus| cluster.is_none() || status.identity.cluster == cluster;
+    let standings = asked.filter_map(|(_, status)| Some(status.ok().filter(is_ours)?.standings));
     standings.max_by_key(Vec::len).unwrap_or_default()
 }
 
 async fn warn_of_even(client: &Client) {
-    let voters = standings(client).await.iter().filter(|s| s.votes).count();
+    let voters = standings(client, None).await.iter().filter(|s| s.votes).count();
     if let Some(warning) = even(voters) {
         output::note(&format!("warning: {warning}"));
     }
@@ -238,8 +241,9 @@ fn view(s: MemberStanding) -> MemberView {
     }
 }
 
-async fn list(client: &Client, output: Output) -> Result<(), Failure> {
-    let members: Vec<MemberView> = standings(client).await.into_iter().map(view).collect();
+async fn list(env: &Env, journal: Journal, output: Output) -> Result<(), Failure> {
+    let (cluster, client) = (journal.cluster, client(env, journal));
+    let members: Vec<MemberView> = standings(&client, cluster).await.into_iter().map(view).collect();
     if members.is_empty() {
         let why = client.describe(ASK_WAIT).await.err().map(|e| format!(": {e}"));
         return Err(Failure::unavailable(format!(

@@ -1,6 +1,10 @@
 //! H26 with real processes: an address or a setting leads to a program that is not part of the journal.
 
-use redoubt_tests::{Cell, Forward, NodeSet, Raw, Server, connect, eventually, free_port};
+use futures_util::future::join_all;
+use redoubt_tests::{
+    Cell, Forward, NodeSet, Program, Raw, Server, connect, eventually, free_port, redoubt_in,
+    take_over_and_write,
+};
 use redoubt_types::HolderId;
 use rustix::process::Signal;
 use std::future::ready;
@@ -9,9 +13,9 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(30);
 const SMALL: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 
-async fn logs(cell: &Cell, words: &str) {
+async fn logs(program: &Program, words: &str) {
     eventually(words, SOON, || {
-        let log = cell.proxy.log();
+        let log = program.log();
         ready(log.contains(words).then_some(()).ok_or(log))
     })
     .await;
@@ -26,6 +30,19 @@ async fn send(port: u16, command: &[&[u8]]) -> Raw {
     let mut client = Raw::connect(port).await;
     client.send(command).await;
     client
+}
+
+/// Starts a replay of the journal `default`. Returns it with its port.
+fn replay(nodes: &NodeSet, flags: &[&str]) -> (Program, u16) {
+    let port = free_port();
+    let own = [
+        format!("--endpoints={}", nodes.endpoints()),
+        format!("--listen=127.0.0.1:{port}"),
+        format!("--compact-dir={}", nodes.dir().display()),
+    ];
+    let args = [&own.each_ref().map(String::as_str), flags].concat();
+    let log = nodes.dir().join(format!("replay-{port}.log"));
+    (Program::start("redoubt-replay", &args, &log), port)
 }
 
 async fn keys_at(port: u16) -> u64 {
@@ -51,7 +68,7 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
         address.lead_to(stranger);
         let standby = Cell::start(&nodes, "default").await;
         let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-        logs(&standby, "another program answers there").await;
+        logs(&standby.proxy, "another program answers there").await;
         address.lead_to(writer.port);
         client.expect(&format!(":{round}\r\n"), SOON).await;
         assert_eq!(keys_at(stranger).await, 0);
@@ -71,7 +88,7 @@ async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_it
 
     let standby = Cell::start(&nodes, "default").await;
     let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-    logs(&standby, "clients wait until the writer renews its lease").await;
+    logs(&standby.proxy, "clients wait until the writer renews its lease").await;
     client
         .stays_silent(Duration::from_millis(500), "the writer may be dead")
         .await;
@@ -95,7 +112,7 @@ async fn h26_a_proxy_writes_only_to_the_cluster_of_its_setting() {
     let nodes = NodeSet::start(SMALL).await;
     let journal = nodes.client("default");
     let wrong = Cell::start_with(&nodes, "default", "default", &["--cluster", &"1".repeat(32)]).await;
-    logs(&wrong, "wrong cluster").await;
+    logs(&wrong.proxy, "wrong cluster").await;
     let described = journal.describe(SOON).await.unwrap();
     assert_eq!(described.writer.epoch, None);
     let right = Cell::start_with(
@@ -144,10 +161,111 @@ async fn h26_a_standby_whose_replay_reads_another_journal_neither_answers_reads_
     send(stale, &[b"GET", b"key"]).await.begins("-STALE", SOON).await;
 
     orders.proxy.signal(Signal::TERM);
-    logs(&wrong, &format!("refused: {WHY}")).await;
+    logs(&wrong.proxy, &format!("refused: {WHY}")).await;
     let _next = Cell::start(&nodes, "orders").await;
     send(wrong.port, &[b"GET", b"key"])
         .await
         .expect("$3\r\nown\r\n", SOON)
         .await;
+}
+
+#[tokio::test]
+async fn every_command_refuses_the_nodes_of_another_cluster() {
+    let nodes = NodeSet::start(SMALL).await;
+    nodes.create(&["orders"]).await;
+    let (endpoints, other) = (nodes.endpoints(), "1".repeat(32));
+    let file = nodes.dir().join("export.rdb");
+    let commands = [
+        "status",
+        "tail",
+        "events",
+        "verify",
+        "compact",
+        "failover",
+        "bootstrap",
+        "journal list",
+        "journal create carts",
+        "journal quota orders --disk-quota 1GiB",
+        "journal delete orders --confirm orders",
+        "member list",
+        "member remove journal-3",
+        &format!("member move journal-3 {}", nodes.address(2)),
+        &format!("export {}", file.display()),
+        &format!("restore --to-offset 0 --rdb {}", file.display()),
+    ];
+    let refusals = commands.map(|command| async {
+        let words: Vec<_> = command.split(' ').chain(["--endpoints", &endpoints]).collect();
+        let (code, out, err) = redoubt_in(&[("REDOUBT_CLUSTER", other.clone())], &words).await;
+        (code == 0 || !err.contains(&other)).then(|| format!("{words:?}: {code}: {out}{err}"))
+    });
+    let accepted: Vec<_> = join_all(refusals).await.into_iter().flatten().collect();
+    assert!(accepted.is_empty(), "{accepted:#?}");
+}
+
+#[tokio::test]
+async fn a_replay_copies_only_the_cluster_of_its_setting() {
+    let nodes = NodeSet::start(SMALL).await;
+    take_over_and_write(&nodes.client("default"), b"key", b"value").await;
+    let (other, target) = ("1".repeat(32), Server::start(&[]).await);
+    let archive = nodes.dir().join("archive");
+    let (feeds, port) = replay(
+        &nodes,
+        &["--cluster", &other, "--archive", archive.to_str().unwrap()],
+    );
+    let replica = Server::start(&["--replicaof", "127.0.0.1", &port.to_string()]).await;
+    let into = [
+        format!("--endpoints={}", nodes.endpoints()),
+        format!("--cluster={other}"),
+        format!("--into=redis://{}", target.address()),
+    ];
+    let log = nodes.dir().join("into.log");
+    let writes = Program::start("redoubt-replay", &into.each_ref().map(String::as_str), &log);
+    tokio::join!(logs(&feeds, &other), logs(&writes, &other));
+    assert_eq!((keys_at(replica.port).await, keys_at(target.port).await), (0, 0));
+    assert!(!archive.exists());
+}
+
+#[tokio::test]
+async fn compaction_does_not_take_a_stranger_at_a_replicas_address_for_the_replica() {
+    let nodes = NodeSet::start(SMALL).await;
+    let journal = nodes.client("default");
+    take_over_and_write(&journal, b"key", b"value").await;
+    // The stranger has the same data, so only its replid tells it from the replica.
+    let stranger = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
+    let mut client = send(stranger.port, &[b"SET", b"key", b"value"]).await;
+    client.expect("+OK\r\n", SOON).await;
+    let (compacts, port) = replay(&nodes, &[]);
+    let (port, announced) = (port.to_string(), stranger.port.to_string());
+    let _replica = Server::start(&[
+        "--replicaof",
+        "127.0.0.1",
+        &port,
+        "--replica-announce-port",
+        &announced,
+    ])
+    .await;
+
+    nodes.run(&["compact", "--timeout", "0s"]).await;
+    logs(&compacts, "is not of the journal's lineage").await;
+    assert_eq!(journal.describe(SOON).await.unwrap().base, None);
+}
+
+#[tokio::test]
+async fn a_sentinel_port_names_no_cell_of_another_cluster() {
+    let nodes = NodeSet::start(SMALL).await;
+    let (serving, sentinel) = (Cell::start(&nodes, "default").await, free_port());
+    serving.serves().await;
+    let flags = [
+        "--cluster",
+        &"1".repeat(32),
+        &format!("--sentinel=127.0.0.1:{sentinel}"),
+    ];
+    let wrong = Cell::start_with(&nodes, "default", "default", &flags).await;
+    logs(&wrong.proxy, "wrong cluster").await;
+    let mut client = send(sentinel, &[b"SENTINEL", b"get-master-addr-by-name", b"mymaster"]).await;
+    let answer = String::from_utf8(client.read(SOON).await.unwrap()).unwrap();
+    assert!(
+        !answer.is_empty() && !answer.contains(&serving.port.to_string()),
+        "{answer}"
+    );
 }

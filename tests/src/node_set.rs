@@ -112,7 +112,10 @@ impl NodeSet {
         args.extend(self.flags.split_whitespace());
         let bugs = [(
             "REDOUBT_PLANTED_BUGS",
-            format!("slow_disk={}", self.dir().join("slow").display()),
+            format!(
+                "slow_disk={0}/slow,h04_cuts_only_where_a_file_begins={0}/cuts",
+                self.dir().display()
+            ),
         )];
         self.programs[node] = Some(Program::start_in(
             &bugs,
@@ -157,6 +160,16 @@ impl NodeSet {
         match node {
             Some(node) => std::fs::write(switch, self.program(node).pid().to_string()),
             None => std::fs::remove_file(switch),
+        }
+        .expect("a switch file");
+    }
+
+    /// Makes the nodes trim only where an editlog begins between two transactions. This needs programs with planted bugs.
+    pub fn set_trimming_bug(&self, is_planted: bool) {
+        let switch = self.dir().join("cuts");
+        match is_planted {
+            true => std::fs::write(switch, ""),
+            false => std::fs::remove_file(switch),
         }
         .expect("a switch file");
     }

@@ -127,7 +127,11 @@ impl Node {
         let trimmed = self.storage.trimmed().map_or(0, |id| id.index + 1);
         let starts = self.storage.starts().into_iter().rev();
         for start in starts.filter(|start| *start <= first_kept && *start > trimmed) {
-            let boundary = self.pages.first_boundary(&self.machine, start, first_kept).await;
+            let last = match planted::held("h04_cuts_only_where_a_file_begins") {
+                true => start,
+                false => first_kept,
+            };
+            let boundary = self.pages.first_boundary(&self.machine, start, last).await;
             // The file begins inside a transaction that is not finished yet.
             let Some(checkpoint) = boundary.map_err(|e| unread(&e))? else {
                 continue;

@@ -1,0 +1,61 @@
+//! H4 with real processes: a journal whose editlogs all begin inside a transaction stays within its disk quota.
+
+use redoubt_tests::{Cell, NodeSet, eventually, try_connect};
+use redoubt_types::Quota;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(30);
+const VALUE_BYTES: usize = 3_000_000;
+const QUOTA: u64 = Quota::DISK_BYTES_MIN;
+
+/// Overwrites one key until the write is acknowledged.
+async fn overwrite(cell: &Cell) {
+    eventually("a large write", SOON, || async {
+        let mut client = try_connect(cell.port).await?;
+        let mut set = redis::cmd("SET");
+        set.arg("key").arg(vec![b'x'; VALUE_BYTES]);
+        set.exec_async(&mut client).await
+    })
+    .await;
+}
+
+/// Waits until the journal is at its quota although its base covers every whole transaction.
+async fn is_stuck(nodes: &NodeSet) {
+    let journal = nodes.client("large");
+    eventually("a full journal with nothing to compact", SOON, || async {
+        let copy = nodes.listed(0, "large").await?.copy.ok_or("the copy is closed")?;
+        let now = journal.describe(SOON).await.map_err(|error| error.to_string())?;
+        let is_covered = now.base.is_some_and(|base| base.at() == now.position.tail);
+        (is_covered && copy.disk_bytes >= QUOTA)
+            .then_some(())
+            .ok_or(format!("{copy:?}"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_journal_that_large_values_have_filled_resumes_and_keeps_trimming() {
+    let mut nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
+    nodes.set_trimming_bug(true);
+    nodes.create(&["large"]).await;
+    nodes.set_quota("large", Some(QUOTA), None).await;
+    let cell = Cell::start(&nodes, "large").await;
+    let _replica = cell.replica().await;
+    let writes = async {
+        loop {
+            overwrite(&cell).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = is_stuck(&nodes) => {}
+        () = writes => {}
+    }
+
+    nodes.kill_all().await;
+    nodes.set_trimming_bug(false);
+    (0..3).for_each(|node| nodes.start_node(node));
+    for _ in 0..=QUOTA as usize / VALUE_BYTES {
+        overwrite(&cell).await;
+    }
+}

@@ -5,6 +5,7 @@
 
 pub mod append;
 pub mod base;
+mod budget;
 pub mod catalog;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

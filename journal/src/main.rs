@@ -43,6 +43,9 @@ struct Args {
     /// open files if that is less]
     #[arg(long, value_name = "N")]
     readers_max: Option<usize>,
+    /// Memory for all readers together. When it runs short, the node closes the connections that have been stalled longest.
+    #[arg(long, value_parser = bytes(value_parser!(u64).range(ConnectionLimits::READER_MEMORY_BYTES_MIN..)), default_value = size_shown(ConnectionLimits::READER_MEMORY_BYTES))]
+    reader_memory_bytes: u64,
     /// The data directory. The node creates and formats it if it is missing or empty.
     #[arg(long)]
     dir: PathBuf,
@@ -116,7 +119,8 @@ fn main() -> ExitCode {
         tracing::warn!(%error, "the limit of open files can't be raised");
         None
     });
-    let limits = ConnectionLimits::fitting(args.readers_max, files);
+    let limits =
+        ConnectionLimits::fitting(args.readers_max, files).with_reader_memory(args.reader_memory_bytes);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {

@@ -6,9 +6,11 @@ use super::journal::check;
 use super::replicas::ReplicaBoard;
 use crate::append::{Adopt, NewBase, Verdict};
 use crate::base::{Folding, Incoming, Offer, PutError, ReadBaseError};
+use crate::budget::Account;
 use crate::raft::{BaseCommand, Node};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, v1};
+use redoubt_types::limits::BASE_CHUNK_BYTES;
 use redoubt_types::{Base, BaseName, payload_crc};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -47,7 +49,7 @@ fn not_put(e: &PutError) -> v1::Refusal {
 }
 
 /// The RDB of a base from a byte on.
-pub(super) fn get(node: Arc<Node>, r: v1::GetBaseRequest) -> Got {
+pub(super) fn get(node: Arc<Node>, account: Arc<Account>, r: v1::GetBaseRequest) -> Got {
     let asked = check(&node, &r.cluster_id, &r.journal).and_then(|()| {
         let name = r
             .name
@@ -60,8 +62,17 @@ pub(super) fn get(node: Arc<Node>, r: v1::GetBaseRequest) -> Got {
         Ok(name) => name,
         Err(refused) => return stream::iter([event(Event::Refused(refused))]).boxed(),
     };
-    let next = move |at: Option<(Arc<Node>, BaseName, u64)>| async move {
-        let (node, name, from) = at?;
+    let next = move |at: Option<(Arc<Node>, Arc<Account>, BaseName, u64)>| async move {
+        let (node, account, name, from) = at?;
+        let _reading = match account.reserve(BASE_CHUNK_BYTES) {
+            Ok(hold) => hold,
+            Err(e) => {
+                return Some((
+                    event(Event::Refused(refusal(Reason::NotReady, e.to_string()))),
+                    None,
+                ));
+            }
+        };
         match node.read_base(name, from).await {
             Ok(bytes) if bytes.is_empty() => None,
             Ok(bytes) => {
@@ -71,12 +82,12 @@ pub(super) fn get(node: Arc<Node>, r: v1::GetBaseRequest) -> Got {
                     crc: payload_crc(&bytes),
                     bytes,
                 };
-                Some((event(Event::Chunk(chunk)), Some((node, name, behind))))
+                Some((event(Event::Chunk(chunk)), Some((node, account, name, behind))))
             }
             Err(e) => Some((event(Event::Refused(not_read(&e))), None)),
         }
     };
-    stream::unfold(Some((node, name, r.start.unwrap_or(r.from))), next).boxed()
+    stream::unfold(Some((node, account, name, r.start.unwrap_or(r.from))), next).boxed()
 }
 
 /// The bases held here that a moment of the past can be restored from.
@@ -205,6 +216,13 @@ fn base_of(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     let base = base.and_then(redoubt_proto::base_from).map_err(invalid)?;
     if base.server.len() > TEXT_BYTES_MAX {
         return Err(invalid(InvalidField::new("base.server", "is too long")));
+    }
+    // Readers must pass a manifest on unchanged, so they can't escape it as they do other text.
+    if base.server.contains('\n') {
+        return Err(invalid(InvalidField::new(
+            "base.server",
+            "has more than one line",
+        )));
     }
     Ok(base)
 }

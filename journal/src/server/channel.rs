@@ -47,7 +47,7 @@ const _: () = assert!(GREETING_BYTES <= frames::GREETING.len());
 
 /// An accepted connection, which breaks when the life that it was accepted in is over: the server's tasks outlive the server,
 /// and would go on to answer for a node that has ended. It also breaks when its other side does not begin: HTTP/2 asks only
-/// those who have greeted whether they are there. And it breaks when it is evicted from the lobby.
+/// those who have greeted whether they are there. And it breaks when it is evicted from the lobby, or closed for the readers' budget.
 pub(super) struct Incoming {
     conn: Box<dyn Conn>,
     peer: Arc<Peer>,
@@ -82,9 +82,16 @@ impl Incoming {
             conn,
             peer,
             mut eviction,
+            over_budget,
         } = accepted;
         let ends = async move { while life.changed().await.is_ok() {} };
-        let over = Box::pin(async move { eviction.race(ends).map(drop).await });
+        let over = Box::pin(async move {
+            tokio::select! {
+                biased; // either breaks the connection
+                () = eviction.race(ends).map(drop) => {}
+                () = over_budget => {}
+            }
+        });
         let late = env.timer(HANDSHAKE_DEADLINE);
         Incoming {
             conn,
@@ -93,6 +100,23 @@ impl Incoming {
             greeting: Some(Greeting { bytes: 0, late }),
             to_frames: Some(to_frames),
         }
+    }
+
+    fn check_alive(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.over.as_mut().poll(cx).is_pending() {
+            return Ok(());
+        }
+        // A finished future must not be polled again.
+        self.over = Box::pin(std::future::ready(()));
+        Err(io::ErrorKind::ConnectionAborted.into())
+    }
+
+    /// HTTP/2 may stop reading while a write is blocked, so a blocked write must notice the end too.
+    fn unless_over<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if written.is_pending() {
+            self.check_alive(cx)?;
+        }
+        written
     }
 
     /// Takes the connection out, and leaves a broken one behind.
@@ -121,11 +145,7 @@ impl AsyncRead for Incoming {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.over.as_mut().poll(cx).is_ready() {
-            // A finished future must not be polled again.
-            self.over = Box::pin(std::future::ready(()));
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        self.check_alive(cx)?;
         let before = buf.filled().len();
         let read = Pin::new(&mut self.conn).poll_read(cx, buf);
         if let Some(greeting) = &mut self.greeting {
@@ -152,15 +172,18 @@ impl AsyncRead for Incoming {
 
 impl AsyncWrite for Incoming {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.conn).poll_write(cx, buf)
+        let written = Pin::new(&mut self.conn).poll_write(cx, buf);
+        self.unless_over(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.conn).poll_flush(cx)
+        let written = Pin::new(&mut self.conn).poll_flush(cx);
+        self.unless_over(cx, written)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.conn).poll_shutdown(cx)
+        let written = Pin::new(&mut self.conn).poll_shutdown(cx);
+        self.unless_over(cx, written)
     }
 
     fn poll_write_vectored(
@@ -168,7 +191,8 @@ impl AsyncWrite for Incoming {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.conn).poll_write_vectored(cx, bufs)
+        let written = Pin::new(&mut self.conn).poll_write_vectored(cx, bufs);
+        self.unless_over(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -4,12 +4,15 @@
 //! The gate can't see which journal a request names, so the services ask [`Access`] about that.
 
 use super::journal::meant;
+use super::meter::Meter;
 use super::quota::{Peer, Quotas};
+use crate::budget::{Account, Budget, Exhausted};
 use crate::raft::NodeConfig;
+use futures_util::TryFutureExt;
 use futures_util::future::{Either, Ready, ready};
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
-use redoubt_env::net::{Conn, Listener, Prepare, Prepared, host_of, is_loopback};
+use redoubt_env::net::{BoxFuture, Conn, Listener, Prepare, Prepared, host_of, is_loopback};
 use redoubt_security::limits::{Eviction, Lobby};
 use redoubt_security::{Caller, PacedLog, Role, needed};
 use std::sync::Arc;
@@ -28,6 +31,8 @@ pub(super) struct Accepted {
     pub(super) conn: Box<dyn Conn>,
     pub(super) peer: Arc<Peer>,
     pub(super) eviction: Eviction,
+    /// Resolves when the readers' budget closes the connection.
+    pub(super) over_budget: BoxFuture<'static, ()>,
 }
 
 /// What accepts connections, with who they are from.
@@ -38,6 +43,7 @@ impl Door {
     pub(super) fn new(
         env: &Env,
         config: &NodeConfig,
+        budget: Budget,
         listener: Box<dyn Listener>,
         tls: Option<TlsServer>,
     ) -> Self {
@@ -47,13 +53,25 @@ impl Door {
         let prepare: Prepare<Accepted> = Box::new(move |conn, address| {
             let (ticket, mut eviction) = lobby.enter(&address);
             let (tls, paced, quotas) = (tls.clone(), paced.clone(), Arc::clone(&quotas));
+            let (account, closed) = budget.account();
             Box::pin(async move {
                 let (conn, caller) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
                     let host = host_of(&address);
                     paced.warn(format!("a connection from {host} was refused: {error}"));
                 })?;
-                let peer = Arc::new(Peer::new(address, caller, quotas, ticket));
-                Ok(Accepted { conn, peer, eviction })
+                let host = host_of(&address).to_owned();
+                let over_budget = Box::pin(async move {
+                    if closed.await.is_ok() {
+                        paced.warn(format!("a connection from {host} was closed: {Exhausted}"));
+                    }
+                });
+                let peer = Arc::new(Peer::new(address, caller, account, quotas, ticket));
+                Ok(Accepted {
+                    conn,
+                    peer,
+                    eviction,
+                    over_budget,
+                })
             })
         });
         Door(Prepared::new(env.clone(), listener, prepare))
@@ -133,6 +151,11 @@ impl Access {
         request.extensions().get().cloned().ok_or_else(unknown_caller)
     }
 
+    /// The caller's share of the readers' budget.
+    pub(super) fn account(&self) -> Arc<Account> {
+        self.peer.account.clone()
+    }
+
     /// Whether the caller has the role in `journal`.
     pub(super) fn covers(&self, journal: &str) -> bool {
         self.peer
@@ -194,27 +217,45 @@ fn admit(peer: &Arc<Peer>, path: &str, paced: &PacedLog) -> Result<Access, Statu
     Err(Status::resource_exhausted(why))
 }
 
-impl<S, B> Service<Request<B>> for Gated<S>
+impl<S> Service<Request<Body>> for Gated<S>
 where
-    S: Service<Request<B>, Response = Response<Body>>,
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Either<Ready<Result<Response<Body>, S::Error>>, S::Future>;
+    type Future =
+        Either<Ready<Result<Response<Body>, S::Error>>, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let peer = request.extensions().get().ok_or_else(unknown_caller);
-        match peer.and_then(|peer| admit(peer, request.uri().path(), &self.paced)) {
-            Err(refusal) => Either::Left(ready(Ok(refusal.into_http()))),
-            Ok(access) => {
-                request.extensions_mut().insert(access);
-                Either::Right(self.inner.call(request))
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let (peer, path) = (
+            request.extensions().get().ok_or_else(unknown_caller),
+            request.uri().path(),
+        );
+        let admitted = peer.and_then(|peer| {
+            let access = admit(peer, path, &self.paced)?;
+            let meter = Meter::start(peer, path, access.needed);
+            Ok((
+                access,
+                meter.map_err(|e| Status::resource_exhausted(e.to_string()))?,
+            ))
+        });
+        let (access, meter) = match admitted {
+            Ok(admitted) => admitted,
+            Err(refusal) => return Either::Left(ready(Ok(refusal.into_http()))),
+        };
+        request.extensions_mut().insert(access);
+        Either::Right(match meter {
+            None => Box::pin(self.inner.call(request)),
+            Some(meter) => {
+                let answered = self.inner.call(request.map(|body| meter.request(body)));
+                Box::pin(answered.map_ok(|response| response.map(|body| meter.response(body))))
             }
-        }
+        })
     }
 }
 

@@ -15,6 +15,7 @@ pub(super) mod survey;
 
 pub(super) use slot::{CopyState, OpenCopy, Slot};
 
+use crate::budget::Budget;
 use crate::catalog::{Catalog, DEFAULT_NUMBER};
 use crate::raft::{DiskNeeds, NodeConfig, Peers};
 use crate::segment::Options;
@@ -39,6 +40,8 @@ pub(super) struct Host {
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     pub(super) surveys: Surveys,
     pub(super) disk_needs: DiskNeeds,
+    /// The memory of all readers.
+    pub(super) budget: Budget,
     peers: Peers,
     opening: Semaphore,
     named: Mutex<NamedSlots>,
@@ -59,6 +62,7 @@ impl Host {
             catalog: watch::Sender::default(),
             surveys: Surveys::default(),
             disk_needs: DiskNeeds::default(),
+            budget: Budget::new(config.limits.reader_memory_bytes()),
             opening: Semaphore::new(OPENING_MAX),
             named: Mutex::default(),
             env,

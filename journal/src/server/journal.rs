@@ -3,6 +3,7 @@
 use super::answer::{self, invalid, not_proposed, refusal, refused, tail_refused};
 use super::base::{self, DIFFERING_MAX};
 use super::cells::Cells;
+use super::gate::Access;
 use super::replicas::ReplicaBoard;
 use super::watching;
 use crate::append::{AppendEntry, Command, Session, Verdict};
@@ -359,6 +360,7 @@ impl JournalService {
         &self,
         request: Request<v1::TailRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::TailResponse, Status>>>, Status> {
+        let account = Access::of(&request)?.account();
         let r = request.into_inner();
         if let Err(refused) = self.check(&r.cluster_id, &r.journal) {
             return Ok(Response::new(stream::iter([refusal_event(refused)]).boxed()));
@@ -391,7 +393,7 @@ impl JournalService {
         let start = v1::TailResponse {
             event: Some(v1::tail_response::Event::Start(start)),
         };
-        let events = stream::unfold(Some(cursor), |cursor| async move {
+        let events = stream::unfold(Some(cursor.charged_to(account)), |cursor| async move {
             let mut cursor = cursor?;
             match cursor.next().await {
                 Ok(event) => tail_response(event).map(|response| (Ok(response), Some(cursor))),
@@ -489,7 +491,12 @@ impl JournalService {
         &self,
         request: Request<v1::GetBaseRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::GetBaseResponse, Status>>>, Status> {
-        Ok(Response::new(base::get(self.node.clone(), request.into_inner())))
+        let account = Access::of(&request)?.account();
+        Ok(Response::new(base::get(
+            self.node.clone(),
+            account,
+            request.into_inner(),
+        )))
     }
 
     pub(super) async fn commit_base(

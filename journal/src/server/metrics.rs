@@ -36,6 +36,11 @@ pub(super) async fn page(host: Arc<Host>) -> Page {
         "Named journals on this node",
         named.len() as u64,
     );
+    page.gauge(
+        "reader_memory_bytes",
+        "Memory that the node holds for readers",
+        host.budget.used() as u64,
+    );
     for slot in named {
         page.merge(journal(&slot).await.of_journal(&slot.name));
     }

@@ -10,6 +10,7 @@ mod gate;
 mod host;
 mod journal;
 mod listing;
+mod meter;
 mod metrics;
 mod port;
 mod quota;
@@ -140,7 +141,7 @@ async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
             drop(states.changed().await);
         }
     }
-    let listener = port::listen(&host.env, &host.config).await?;
+    let listener = port::listen(host).await?;
     let announcing = async {
         // A rolling restart stops the next node once this one is ready.
         let opened = async {

@@ -5,7 +5,7 @@ use super::gate::{Door, Gate};
 use super::host::Host;
 use super::route::Router;
 use super::standard;
-use crate::raft::{NodeConfig, NodeError, frames};
+use crate::raft::{NodeError, frames};
 use futures_util::stream::{self, Stream, StreamExt};
 use futures_util::{FutureExt, TryFutureExt};
 use redoubt_env::Env;
@@ -37,7 +37,8 @@ const CALLS_MAX: u32 = 8192;
 /// Pause before another attempt to accept, while none succeeds.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) async fn listen(env: &Env, config: &NodeConfig) -> Result<Door, NodeError> {
+pub(super) async fn listen(host: &Host) -> Result<Door, NodeError> {
+    let (env, config) = (&host.env, &host.config);
     let address = config.address.clone();
     let tls = config.tls.of_node(env).map_err(NodeError::Tls)?;
     if let Some(tls) = tls.clone() {
@@ -48,7 +49,7 @@ pub(super) async fn listen(env: &Env, config: &NodeConfig) -> Result<Door, NodeE
     }
     let listener = env.net().listen(&address).await;
     let listener = listener.map_err(|source| NodeError::Listen { address, source })?;
-    Ok(Door::new(env, config, listener, tls))
+    Ok(Door::new(env, config, host.budget.clone(), listener, tls))
 }
 
 /// Connections as they come; all of them break when the sender of `life` is dropped.

@@ -3,11 +3,13 @@
 //! Each role has its own quota, so readers can't lock out the writer or other nodes. A connection waits in the lobby until a request
 //! gets it a slot. Its role is that of its certificate. Without TLS it is the role that the request needs.
 
+use crate::budget::Account;
 use redoubt_env::Env;
 use redoubt_security::limits::{
     LOBBY_MAX, Limiter, PortOptions, ROLE_CONNECTIONS_MAX, Refusal, Slot, Ticket,
 };
 use redoubt_security::{Caller, Role};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The lowest limit that a shortage of open files leads to.
@@ -18,9 +20,15 @@ const FITTED_MIN: usize = 128;
 pub struct ConnectionLimits {
     readers: usize,
     lobby: usize,
+    reader_memory_bytes: usize,
 }
 
 impl ConnectionLimits {
+    /// The default memory for all readers together: a quarter of what a node's host should have.
+    pub const READER_MEMORY_BYTES: u64 = 128 * 1024 * 1024;
+    /// The least memory in which a few readers can still make progress.
+    pub const READER_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
     /// Limits that leave a process with so many open `files` enough for editlogs, peers and the writer. `readers` overrides the default.
     pub fn fitting(readers: Option<usize>, files: Option<u64>) -> Self {
         let files = files
@@ -29,7 +37,21 @@ impl ConnectionLimits {
         ConnectionLimits {
             readers: readers.unwrap_or((files / 3).clamp(FITTED_MIN, ROLE_CONNECTIONS_MAX)),
             lobby: (files / 8).clamp(FITTED_MIN, LOBBY_MAX),
+            reader_memory_bytes: Self::READER_MEMORY_BYTES as usize,
         }
+    }
+
+    /// The same limits with this much memory for all readers together.
+    #[must_use]
+    pub fn with_reader_memory(self, bytes: u64) -> Self {
+        ConnectionLimits {
+            reader_memory_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+            ..self
+        }
+    }
+
+    pub(super) fn reader_memory_bytes(self) -> usize {
+        self.reader_memory_bytes
     }
 
     pub(super) fn lobby(self) -> usize {
@@ -77,6 +99,8 @@ pub(super) struct Peer {
     pub(super) address: String,
     /// `None` without TLS.
     pub(super) caller: Option<Caller>,
+    pub(super) account: Arc<Account>,
+    is_privileged: AtomicBool,
     quotas: Arc<Quotas>,
     standing: Mutex<Standing>,
 }
@@ -87,13 +111,30 @@ enum Standing {
 }
 
 impl Peer {
-    pub(super) fn new(address: String, caller: Option<Caller>, quotas: Arc<Quotas>, ticket: Ticket) -> Self {
+    pub(super) fn new(
+        address: String,
+        caller: Option<Caller>,
+        account: Arc<Account>,
+        quotas: Arc<Quotas>,
+        ticket: Ticket,
+    ) -> Self {
         Peer {
             address,
             caller,
+            account,
+            is_privileged: AtomicBool::new(false),
             quotas,
             standing: Mutex::new(Standing::InLobby { _ticket: ticket }),
         }
+    }
+
+    /// Whether the connection has made a call that a reader may not make.
+    pub(super) fn is_privileged(&self) -> bool {
+        self.is_privileged.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_privileged_call(&self) {
+        self.is_privileged.store(true, Ordering::Relaxed);
     }
 
     /// Admits the connection, if it is not admitted yet, for a call of `method` that needs the role `needed`.

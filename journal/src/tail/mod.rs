@@ -5,6 +5,7 @@
 //! and the reader goes to another node. This module knows no socket: it yields events.
 
 use crate::append::{AppendEntry, Command, IndexEntry, Seek};
+use crate::budget::{Account, Hold};
 use crate::raft::{Node, ProposeError};
 use crate::segment::{ReadError, RecordKind};
 use redoubt_types::limits::TAIL_MARK_EVERY;
@@ -13,9 +14,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Bytes of records read at a time.
-const READ_BYTES: u64 = 1024 * 1024;
+const READ_BYTES: usize = 1024 * 1024;
 /// Index entries looked at at a time.
 const READ_ENTRIES: usize = 1024;
+/// A tail reads this many times less at a time while the readers' budget is tight.
+const TIGHT_DIVISOR: usize = 16;
 
 /// What a reader is told.
 #[derive(Debug)]
@@ -91,6 +94,9 @@ pub struct Cursor {
     /// For a reader that does not follow: where it ends.
     until: Option<Offset>,
     ready: VecDeque<(IndexEntry, AppendEntry)>,
+    account: Option<Arc<Account>>,
+    /// The charge for `ready`.
+    read_ahead: Option<Hold>,
     /// The tail of the last mark, and when the next is due.
     marked: Option<(Offset, BootTime)>,
 }
@@ -128,9 +134,19 @@ impl Cursor {
             replids: lineage.len(),
             until: if follow { None } else { Some(tail) },
             ready: VecDeque::new(),
+            account: None,
+            read_ahead: None,
             marked: None,
         };
         Ok((cursor, lineage, tail))
+    }
+
+    /// Charges the records that this cursor reads ahead to `account`.
+    pub(crate) fn charged_to(self, account: Arc<Account>) -> Self {
+        Cursor {
+            account: Some(account),
+            ..self
+        }
     }
 
     /// The next event. While nothing is new, the last mark is told again every [`TAIL_MARK_EVERY`].
@@ -146,6 +162,10 @@ impl Cursor {
             }
             if let Some((index, entry)) = self.ready.pop_front() {
                 self.at = entry.end();
+                if self.ready.is_empty() {
+                    // An idle tail keeps no memory.
+                    (self.ready, self.read_ahead) = (VecDeque::new(), None);
+                }
                 return Ok(TailEvent::Entry(index, entry));
             }
             if self.until.is_some_and(|until| self.at >= until) {
@@ -218,19 +238,39 @@ impl Cursor {
     }
 
     async fn read_on(&mut self) -> Result<bool, TailError> {
-        let wanted = self.node.index(self.seek, READ_ENTRIES).await;
+        let is_tight = self.account.as_ref().is_some_and(|account| account.is_tight());
+        let divisor = if is_tight { TIGHT_DIVISOR } else { 1 };
+        let wanted = self.node.index(self.seek, READ_ENTRIES / divisor).await;
         let wanted = wanted.map_err(|source| TailError::Damaged { at: self.at, source })?;
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
             return Ok(false);
         };
+        let behind = self
+            .node
+            .state()
+            .admission
+            .position()
+            .tail
+            .get()
+            .saturating_sub(first.start.get());
+        let bytes_max = READ_BYTES / divisor;
+        let expected = behind.min(bytes_max as u64) as usize;
+        let reading = self
+            .account
+            .as_ref()
+            .map(|account| account.reserve(expected))
+            .transpose();
+        let reading = reading.map_err(|e| ProposeError::NotReady(e.to_string()))?;
         let records = self
             .node
-            .records(first.log_index, last.log_index + 1, READ_BYTES)
+            .records(first.log_index, last.log_index + 1, bytes_max as u64)
             .await;
+        drop(reading);
         let records = records.map_err(|source| TailError::Damaged {
             at: first.start,
             source,
         })?;
+        let record_bytes: usize = records.iter().map(|record| record.payload.len()).sum();
         let mut wanted = wanted.into_iter().peekable();
         for record in records {
             let Some(index) = wanted.next_if(|index| index.log_index == record.id.index) else {
@@ -252,6 +292,9 @@ impl Cursor {
             }
             self.seek = Seek::Log(record.id.index + 1);
         }
+        let bytes = record_bytes + self.ready.capacity() * size_of::<(IndexEntry, AppendEntry)>();
+        let account = self.account.as_ref().filter(|_| !self.ready.is_empty());
+        self.read_ahead = account.map(|account| account.hold(bytes));
         Ok(!self.ready.is_empty())
     }
 }

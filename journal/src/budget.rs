@@ -1,0 +1,243 @@
+//! One memory budget for all readers of a node.
+//!
+//! Each connection has an [`Account`]. A [`Hold`] charges it for bytes that wait: records that were read ahead, a response that is not sent
+//! yet, or a request that is not whole yet. A [`Call`] charges it for the state of an open call.
+//!
+//! Nobody waits for memory, so a stalled reader cannot hold up another one. The budget reacts in three steps instead:
+//!
+//! | in use | what happens |
+//! |---|---|
+//! | half | tails read less ahead |
+//! | three quarters | the connection with the oldest waiting bytes is closed; if open calls take half of the budget, the one whose calls take most |
+//! | all | new calls and reads are refused until the closed connections have ended |
+//!
+//! A healthy reader's bytes leave at once, so they are never the oldest. This module knows no socket and no clock.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+
+/// The state of one open call: its task, its HTTP/2 stream and its first buffer.
+const CALL_BYTES: usize = 12 * 1024;
+/// What a hold costs beside its bytes. Without it, many tiny messages would seem free.
+const HOLD_BYTES: usize = 256;
+
+/// The budget. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Budget(Arc<Mutex<Ledger>>);
+
+#[derive(Default)]
+struct Ledger {
+    limit: usize,
+    /// All charges, including those of closed connections that have not ended yet.
+    used: usize,
+    /// The charges of open connections, and the part of them that is for calls.
+    open_bytes: usize,
+    open_call_bytes: usize,
+    open: BTreeMap<u64, Balance>,
+    /// The account of each hold of an open connection, oldest first.
+    holds: BTreeMap<u64, u64>,
+    last_number: u64,
+}
+
+struct Balance {
+    bytes: usize,
+    call_bytes: usize,
+    holds: BTreeSet<u64>,
+    close: oneshot::Sender<()>,
+}
+
+/// The budget is used up, or the connection was closed for it.
+#[derive(Debug, thiserror::Error)]
+#[error("the node's readers have used up their memory (--reader-memory-bytes)")]
+pub(crate) struct Exhausted;
+
+/// One connection's share of the budget.
+pub(crate) struct Account {
+    budget: Budget,
+    number: u64,
+}
+
+/// A charge for bytes that wait. Dropping it ends the charge.
+pub(crate) struct Hold {
+    account: Arc<Account>,
+    number: u64,
+    bytes: usize,
+}
+
+/// A charge for an open call. Dropping it ends the charge.
+pub(crate) struct Call {
+    account: Arc<Account>,
+    bytes: usize,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: usize) -> Self {
+        Budget(Arc::new(Mutex::new(Ledger {
+            limit,
+            ..Ledger::default()
+        })))
+    }
+
+    /// Opens a connection's account. The receiver gets a message when the connection must close.
+    pub(crate) fn account(&self) -> (Arc<Account>, oneshot::Receiver<()>) {
+        let (close, closed) = oneshot::channel();
+        let mut ledger = self.ledger();
+        let number = ledger.next_number();
+        let balance = Balance {
+            bytes: 0,
+            call_bytes: 0,
+            holds: BTreeSet::new(),
+            close,
+        };
+        ledger.open.insert(number, balance);
+        let budget = self.clone();
+        (Arc::new(Account { budget, number }), closed)
+    }
+
+    /// The bytes that are charged now.
+    pub(crate) fn used(&self) -> usize {
+        self.ledger().used
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Account {
+    /// Whether readers should read less ahead.
+    pub(crate) fn is_tight(&self) -> bool {
+        let ledger = self.budget.ledger();
+        ledger.used > ledger.limit / 2
+    }
+
+    /// Charges for bytes that are about to be read.
+    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Hold, Exhausted> {
+        self.check_room()?;
+        Ok(self.hold(bytes))
+    }
+
+    /// Charges for bytes that are in memory already.
+    pub(crate) fn hold(self: &Arc<Self>, bytes: usize) -> Hold {
+        let (mut ledger, bytes) = (self.budget.ledger(), bytes + HOLD_BYTES);
+        let number = ledger.next_number();
+        if let Some(balance) = ledger.open.get_mut(&self.number) {
+            balance.holds.insert(number);
+            ledger.holds.insert(number, self.number);
+        }
+        ledger.charge(self.number, bytes, 0);
+        Hold {
+            account: self.clone(),
+            number,
+            bytes,
+        }
+    }
+
+    /// Charges for a new call.
+    pub(crate) fn call(self: &Arc<Self>) -> Result<Call, Exhausted> {
+        self.check_room()?;
+        let mut call = Call {
+            account: self.clone(),
+            bytes: 0,
+        };
+        call.keeps_buffer(0);
+        Ok(call)
+    }
+
+    fn check_room(&self) -> Result<(), Exhausted> {
+        let ledger = self.budget.ledger();
+        let has_room = ledger.used < ledger.limit && ledger.open.contains_key(&self.number);
+        has_room.then_some(()).ok_or(Exhausted)
+    }
+}
+
+impl Call {
+    /// Raises the charge to cover a buffer of `bytes` that the call keeps until it ends.
+    pub(crate) fn keeps_buffer(&mut self, bytes: usize) {
+        let more = (CALL_BYTES + bytes).saturating_sub(self.bytes);
+        if more > 0 {
+            self.bytes += more;
+            self.account
+                .budget
+                .ledger()
+                .charge(self.account.number, more, more);
+        }
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.budget.ledger().open.remove(&self.number);
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut ledger = self.account.budget.ledger();
+        ledger.holds.remove(&self.number);
+        if let Some(balance) = ledger.open.get_mut(&self.account.number) {
+            balance.holds.remove(&self.number);
+        }
+        ledger.refund(self.account.number, self.bytes, 0);
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        let mut ledger = self.account.budget.ledger();
+        ledger.refund(self.account.number, self.bytes, self.bytes);
+    }
+}
+
+impl Ledger {
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// `call_bytes` is the part of `bytes` that is for a call.
+    fn charge(&mut self, account: u64, bytes: usize, call_bytes: usize) {
+        self.used += bytes;
+        if let Some(balance) = self.open.get_mut(&account) {
+            balance.bytes += bytes;
+            balance.call_bytes += call_bytes;
+            self.open_bytes += bytes;
+            self.open_call_bytes += call_bytes;
+        }
+        while self.open_bytes > self.limit / 4 * 3
+            && let Some(balance) = self
+                .next_to_close()
+                .and_then(|account| self.open.remove(&account))
+        {
+            self.open_bytes -= balance.bytes;
+            self.open_call_bytes -= balance.call_bytes;
+            for hold in &balance.holds {
+                self.holds.remove(hold);
+            }
+            // An error means that the connection has ended already.
+            let _ = balance.close.send(());
+        }
+    }
+
+    fn refund(&mut self, account: u64, bytes: usize, call_bytes: usize) {
+        self.used -= bytes;
+        if let Some(balance) = self.open.get_mut(&account) {
+            balance.bytes -= bytes;
+            balance.call_bytes -= call_bytes;
+            self.open_bytes -= bytes;
+            self.open_call_bytes -= call_bytes;
+        }
+    }
+
+    fn next_to_close(&self) -> Option<u64> {
+        if self.open_call_bytes <= self.limit / 2 {
+            return self.holds.values().next().copied();
+        }
+        let largest = self.open.iter().max_by_key(|(_, balance)| balance.call_bytes);
+        largest.map(|(account, _)| *account)
+    }
+}

@@ -1,0 +1,73 @@
+//! Charges the calls of readers to the node's [budget](crate::budget).
+//!
+//! Once a connection has made a call of a writer, an admin or a node, only its tails and base downloads are charged. Our own programs
+//! open a separate connection for each of those, so the budget never closes a connection that carries appends or Raft.
+
+use super::quota::Peer;
+use crate::budget::{Call, Exhausted, Hold};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use redoubt_security::Role;
+use std::sync::Arc;
+use tonic::body::Body;
+
+/// The charges of one call.
+pub(super) struct Meter {
+    peer: Arc<Peer>,
+    is_download: bool,
+    call: Call,
+}
+
+/// A part of a response. HTTP/2 drops it once it is sent.
+struct Unsent {
+    bytes: Bytes,
+    _hold: Hold,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Meter {
+    /// Charges a call of the method at `path`. Returns `None` for a call that is not charged.
+    pub(super) fn start(peer: &Arc<Peer>, path: &str, needed: Role) -> Result<Option<Meter>, Exhausted> {
+        if needed != Role::Reader {
+            peer.note_privileged_call();
+        }
+        let is_download = matches!(path, "/redoubt.v1.Journal/Tail" | "/redoubt.v1.Journal/GetBase");
+        if peer.is_privileged() && !is_download {
+            return Ok(None);
+        }
+        Ok(Some(Meter {
+            peer: peer.clone(),
+            is_download,
+            call: peer.account.call()?,
+        }))
+    }
+
+    /// Charges each part of a request until the service has read the whole request.
+    pub(super) fn request(&self, body: Body) -> Body {
+        let (account, mut holds) = (self.peer.account.clone(), Vec::new());
+        Body::new(body.map_frame(move |frame| {
+            holds.extend(frame.data_ref().map(|bytes| account.hold(bytes.len())));
+            frame
+        }))
+    }
+
+    /// Charges each part of a response until it is sent, and the call until the response ends.
+    pub(super) fn response(mut self, body: Body) -> Body {
+        Body::new(body.map_frame(move |frame| frame.map_data(|bytes| self.unsent(bytes))))
+    }
+
+    fn unsent(&mut self, bytes: Bytes) -> Bytes {
+        if self.peer.is_privileged() && !self.is_download {
+            return bytes;
+        }
+        // The encoder keeps its largest buffer.
+        self.call.keeps_buffer(bytes.len());
+        let _hold = self.peer.account.hold(bytes.len());
+        Bytes::from_owner(Unsent { bytes, _hold })
+    }
+}

@@ -5,49 +5,30 @@
 
 use crate::limits::OPEN_OBJECTS;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// The open objects, with the one that was read last at the back.
-pub(super) struct OpenObjects<T>(Mutex<VecDeque<Arc<Arc<T>>>>);
-
-/// One tail's claim on an object.
-pub(super) struct Claim<T>(Weak<Arc<T>>);
+pub(super) struct OpenObjects<T>(Mutex<VecDeque<Arc<T>>>);
 
 impl<T> OpenObjects<T> {
     pub(super) fn new() -> Self {
         OpenObjects(Mutex::default())
     }
 
-    /// Keeps `object` until its claim is dropped, or until enough other objects were read since.
-    pub(super) fn keep(&self, object: Arc<T>) -> Claim<T> {
-        let (mut open, kept) = (self.lock(), Arc::new(object));
-        let claim = Claim(Arc::downgrade(&kept));
-        open.retain(|kept| Arc::weak_count(kept) > 0);
-        open.push_back(kept);
-        // Tails that share an object count once.
-        let mut objects = Vec::new();
-        for kept in open.iter().rev() {
-            if objects.len() < OPEN_OBJECTS && !objects.contains(&Arc::as_ptr(&**kept)) {
-                objects.push(Arc::as_ptr(&**kept));
-            }
+    /// Keeps `object` while a tail refers to it, and until enough other objects were read since.
+    pub(super) fn keep(&self, object: &Arc<T>) -> Weak<T> {
+        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|kept| Arc::weak_count(kept) > 0 && !Arc::ptr_eq(kept, object));
+        open.push_back(object.clone());
+        if open.len() > OPEN_OBJECTS {
+            open.pop_front();
         }
-        open.retain(|kept| objects.contains(&Arc::as_ptr(&**kept)));
-        claim
+        Arc::downgrade(object)
     }
 
-    /// The claimed object, unless it was dropped.
-    pub(super) fn read(&self, claim: &Claim<T>) -> Option<Arc<T>> {
-        let mut open = self.lock();
-        let at = open
-            .iter()
-            .rposition(|kept| Arc::as_ptr(kept) == claim.0.as_ptr())?;
-        let kept = open.remove(at)?;
-        open.push_back(kept.clone());
-        Some(Arc::clone(&kept))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Arc<T>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns a kept object, unless it was dropped.
+    pub(super) fn read(&self, kept: &Weak<T>) -> Option<Arc<T>> {
+        kept.upgrade().inspect(|object| drop(self.keep(object)))
     }
 }
 
@@ -58,15 +39,12 @@ mod tests {
     #[test]
     fn stalled_tails_keep_only_a_few_objects_and_a_reading_tail_keeps_its_own() {
         let open = OpenObjects::new();
-        let objects: Vec<_> = (0..100).map(Arc::new).collect();
-        let reading = open.keep(objects[0].clone());
-        let mut stalled = Vec::new();
-        for object in &objects[1..] {
-            stalled.extend([open.keep(object.clone()), open.keep(object.clone())]);
-            assert_eq!(open.read(&reading), Some(objects[0].clone()));
+        let (reading, mut stalled) = (open.keep(&Arc::new(0)), Vec::new());
+        for number in 1..100 {
+            stalled.push(open.keep(&Arc::new(number)));
+            assert_eq!(open.read(&reading), Some(Arc::new(0)));
         }
-        let in_memory = objects.iter().filter(|object| Arc::strong_count(object) > 1);
-        assert_eq!(in_memory.count(), OPEN_OBJECTS);
-        assert_eq!(open.read(&stalled[0]), None);
+        let in_memory = stalled.iter().filter_map(Weak::upgrade);
+        assert_eq!(in_memory.count(), OPEN_OBJECTS - 1);
     }
 }

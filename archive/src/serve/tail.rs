@@ -2,7 +2,6 @@
 
 use super::View;
 use super::fetch::{Fetched, Wanted};
-use super::open::Claim;
 use super::service::refusal;
 use crate::format::Stretch;
 use crate::store::ArchiveError;
@@ -12,7 +11,7 @@ use redoubt_proto::v1::{self, Reason};
 use redoubt_proto::{lineage_step, lineage_to};
 use redoubt_types::Offset;
 use redoubt_types::limits::TAIL_MARK_EVERY;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tonic::Status;
 
 pub(super) type Tailed = BoxStream<'static, Result<v1::TailResponse, Status>>;
@@ -76,7 +75,7 @@ struct Cursor {
     /// For a reader that does not follow: where it ends.
     until: Option<Offset>,
     /// The object that is read, and the next entry in it.
-    open: Option<(Claim<Stretch>, usize)>,
+    open: Option<(Weak<Stretch>, usize)>,
     coming: Option<(Wanted, Fetched)>,
     /// Where the reader was told that there is no more.
     marked: Option<Offset>,
@@ -122,8 +121,8 @@ impl Cursor {
 
     /// The next entry of the object that is open.
     fn entry(&mut self) -> Option<v1::TailEntry> {
-        let (claim, next) = self.open.as_mut()?;
-        let stretch = self.view.open.read(claim);
+        let (kept, next) = self.open.as_mut()?;
+        let stretch = self.view.open.read(kept);
         while let Some(tailed) = stretch.as_ref().and_then(|stretch| stretch.entries.get(*next)) {
             *next += 1;
             let end = tailed.entry.as_ref().map(|e| e.start + e.payload.len() as u64);
@@ -178,7 +177,7 @@ impl Cursor {
         } else if known.spans.contains(&end) {
             drop(self.view.fetcher.fetch((end, end)));
         }
-        self.open = Some((self.view.open.keep(stretch), 0));
+        self.open = Some((self.view.open.keep(&stretch), 0));
         Ok(true)
     }
 }

@@ -102,7 +102,7 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
 /// A cell's server from the wire.
 pub(crate) fn upstream(u: v1::Upstream) -> Upstream {
     Upstream {
-        address: u.address,
+        address: printable(&u.address),
         is_tls: u.is_tls,
         network: u.network,
         cell_host: u.cell_host,
@@ -285,6 +285,6 @@ pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField>
             })
             .collect::<Result<_, InvalidField>>()?,
         is_open_to_all: s.is_open_to_all,
-        replay_warnings: s.replay_warnings.clone(),
+        replay_warnings: s.replay_warnings.iter().map(|text| printable(text)).collect(),
     })
 }

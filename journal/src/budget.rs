@@ -8,7 +8,7 @@
 //! | in use | what happens |
 //! |---|---|
 //! | half | tails read less ahead |
-//! | three quarters | the connection with the oldest waiting bytes is closed; if open calls take half of the budget, the one whose calls take most |
+//! | three quarters | the connection with the oldest waiting bytes is closed; if open calls take half of the budget, the one with the most calls |
 //! | all | new calls and reads are refused until the closed connections have ended |
 //!
 //! A healthy reader's bytes leave at once, so they are never the oldest. This module knows no socket and no clock.
@@ -46,6 +46,7 @@ struct Ledger {
 struct Balance {
     bytes: usize,
     call_bytes: usize,
+    calls: usize,
     holds: BTreeSet<u64>,
     close: oneshot::Sender<()>,
 }
@@ -90,6 +91,7 @@ impl Budget {
         let balance = Balance {
             bytes: 0,
             call_bytes: 0,
+            calls: 0,
             holds: BTreeSet::new(),
             close,
         };
@@ -144,6 +146,9 @@ impl Account {
             account: self.clone(),
             bytes: 0,
         };
+        if let Some(balance) = self.budget.ledger().open.get_mut(&self.number) {
+            balance.calls += 1;
+        }
         call.keeps_buffer(0);
         Ok(call)
     }
@@ -189,6 +194,9 @@ impl Drop for Hold {
 impl Drop for Call {
     fn drop(&mut self) {
         let mut ledger = self.account.budget.ledger();
+        if let Some(balance) = ledger.open.get_mut(&self.account.number) {
+            balance.calls -= 1;
+        }
         ledger.refund(self.account.number, self.bytes, self.bytes);
     }
 }
@@ -237,7 +245,11 @@ impl Ledger {
         if self.open_call_bytes <= self.limit / 2 {
             return self.holds.values().next().copied();
         }
-        let largest = self.open.iter().max_by_key(|(_, balance)| balance.call_bytes);
+        // Not by bytes first: a healthy tail keeps a larger buffer than several idle calls.
+        let largest = self
+            .open
+            .iter()
+            .max_by_key(|(_, balance)| (balance.calls, balance.call_bytes));
         largest.map(|(account, _)| *account)
     }
 }

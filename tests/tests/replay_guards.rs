@@ -153,7 +153,7 @@ async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
         ("redoubt:admin", [true, true, true]),
         ("redoubt:reader", [false, true, true]),
         ("redoubt:node", [false, true, true]),
-        ("redoubt:Writer", [false, false, false]),
+        ("redoubt:Writer", [false, false, true]),
         ("an application", [false, false, true]),
     ] {
         let tls = sign(&dir, organization);

@@ -45,3 +45,17 @@ fn idle_calls_close_the_connection_that_has_most_of_them() {
     drop((tail, in_flight, calls));
     assert_eq!(budget.used(), 0);
 }
+
+#[test]
+fn many_connections_with_a_few_idle_calls_close_no_healthy_tail() {
+    let budget = Budget::new(1024 * KIB);
+    let (healthy, mut closed) = budget.account();
+    let mut tail = healthy.call().unwrap();
+    tail.keeps_buffer(64 * KIB);
+    let idle: Vec<_> = (0..40).map(|_| budget.account().0).collect();
+    let _calls: Vec<_> = idle
+        .iter()
+        .map(|account| [account.call(), account.call()])
+        .collect();
+    assert!(!is_closed(&mut closed));
+}

@@ -122,6 +122,11 @@ async fn a_port_with_a_password_feeds_only_replicas_that_show_it() {
         answer.starts_with("-NOMASTERLINK") && answer.contains("masterauth"),
         "{answer}"
     );
+    let ping = Command::new("redis-cli")
+        .args(["-p", &port, "PING"])
+        .output()
+        .await;
+    assert!(ping.unwrap().stdout.starts_with(b"NOAUTH"));
     let early = replica("second").await;
     until("it is refused", async || early.log().contains("set masterauth")).await;
     assert_eq!(early.full_syncs(), 0);

@@ -124,7 +124,7 @@ async fn link(
     let mut input = BytesMut::new();
     let asked = shared
         .env
-        .timeout(HANDSHAKE_DEADLINE, handshake(&mut conn, &mut input))
+        .timeout(HANDSHAKE_DEADLINE, handshake(shared, &mut conn, &mut input))
         .await;
     let (asked, handshake) = match asked.map_err(|_| LinkError::Slow)? {
         Err(error @ LinkError::Handshake(_)) => {
@@ -162,10 +162,15 @@ async fn link(
 
 /// Answers requests up to PSYNC.
 async fn handshake(
+    shared: &Shared,
     conn: &mut Box<dyn Conn>,
     input: &mut BytesMut,
 ) -> Result<(PsyncRequest, MasterHandshake), LinkError> {
-    let (mut handshake, mut out) = (MasterHandshake::new(), BytesMut::new());
+    let mut handshake = match shared.password {
+        Some(_) => MasterHandshake::expecting_auth(),
+        None => MasterHandshake::new(),
+    };
+    let mut out = BytesMut::new();
     loop {
         let asked = handshake.feed(input, &mut out);
         if let Err(error) = &asked {

@@ -51,6 +51,7 @@ pub struct MasterHandshake {
     ip: Option<String>,
     version: Option<String>,
     password: Password,
+    expects_auth: bool,
 }
 
 /// The password of a replica's last AUTH. Debug output hides it.
@@ -67,6 +68,15 @@ impl MasterHandshake {
     /// A handshake before the replica's first byte.
     pub fn new() -> Self {
         MasterHandshake::default()
+    }
+
+    /// The same for a port with a password. It answers `NOAUTH` to a PING before AUTH, as a stock master does. The caller checks the
+    /// password with [`MasterHandshake::has_shown`] before it answers PSYNC.
+    pub fn expecting_auth() -> Self {
+        MasterHandshake {
+            expects_auth: true,
+            ..MasterHandshake::default()
+        }
     }
 
     /// Takes requests off the front of `input`, appends their answers to `out`, and returns what the replica
@@ -108,6 +118,9 @@ impl MasterHandshake {
     fn answer(&mut self, args: &[Bytes], out: &mut BytesMut) -> Option<PsyncAsk> {
         let (name, args) = args.split_first()?;
         let answer: &[u8] = match name.to_ascii_lowercase().as_slice() {
+            b"ping" if self.expects_auth && self.password.0.is_none() => {
+                b"-NOAUTH Authentication required.\r\n"
+            }
             b"ping" => b"+PONG\r\n",
             b"auth" => {
                 self.password = Password(args.last().cloned());

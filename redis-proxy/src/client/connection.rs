@@ -207,7 +207,11 @@ impl Connection {
         let session = Arc::clone(&self.session);
         let mut drains = pin!(drains);
         let mut over = pin!(session.wait_end());
-        poll_fn(|cx| Poll::Ready(charge.wake_with(cx.waker()))).await;
+        poll_fn(|cx| {
+            charge.wake_with(cx.waker());
+            Poll::Ready(())
+        })
+        .await;
         let ended = poll_fn(|cx| {
             if over.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Ended::Dropped("the session is over"));

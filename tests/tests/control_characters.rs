@@ -23,6 +23,8 @@ async fn commands_show_the_control_characters_of_a_peer_escaped() {
         unfit: TEXT.to_owned(),
         server: TEXT.to_owned(),
         settings: vec![format!("{TEXT}={TEXT}")],
+        warnings: vec![format!("{TEXT}={TEXT}")],
+        upstream: None,
         sentinel: TEXT.to_owned(),
         stale_reads: TEXT.to_owned(),
     };

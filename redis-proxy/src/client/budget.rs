@@ -202,7 +202,7 @@ impl Drop for Charge {
 /// Logs the eviction of a client.
 pub(super) fn warn_of_eviction(common: &super::Common, peer: &str) {
     common.log.warn(format!(
-        "the client at {peer} was closed: it had the most unread replies, and all clients together exceed --reply-bytes-max"
+        "a client is owed too much: the unread replies of all clients exceed --reply-bytes-max, and {peer} was closed"
     ));
 }
 

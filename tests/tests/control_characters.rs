@@ -25,6 +25,8 @@ async fn commands_show_the_control_characters_of_a_peer_escaped() {
         settings: vec![format!("{TEXT}={TEXT}")],
         sentinel: TEXT.to_owned(),
         stale_reads: TEXT.to_owned(),
+        warnings: Vec::new(),
+        upstream: None,
     };
     let replicas = [ReplicaReport {
         address: TEXT.to_owned(),

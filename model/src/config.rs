@@ -126,6 +126,8 @@ named! {
         PromotionKeepsClients = "promotion_keeps_clients",
         /// A cell keeps the lease although its takeover makes no progress (H18).
         KeepsLeaseWithoutProgress = "keeps_lease_without_progress",
+        /// A caching client stays connected after the lease has lapsed (H30).
+        KeepsCachingClients = "keeps_caching_clients",
     }
 }
 
@@ -150,6 +152,8 @@ pub struct Config {
     pub keeps_data: bool,
     /// Whether clients also connect to cells that do not serve.
     pub forwards: bool,
+    /// Whether a client may answer its read from its cache.
+    pub caches: bool,
     /// Whether the clock stands still, and a cell that hands over waits for everybody: then no client may miss its answer.
     pub is_calm: bool,
     /// Whether a cell that hands over first has its server write nothing by itself any more.
@@ -174,6 +178,7 @@ impl Default for Config {
             starts_idle: false,
             keeps_data: false,
             forwards: false,
+            caches: false,
             is_calm: false,
             pauses: false,
             recovers: false,
@@ -217,6 +222,7 @@ impl Config {
             "idle" => self.starts_idle = number > 0,
             "data" => self.keeps_data = number > 0,
             "forwards" => self.forwards = number > 0,
+            "caches" => self.caches = number > 0,
             "calm" => self.is_calm = number > 0,
             "pauses" => self.pauses = number > 0,
             "recovers" => self.recovers = number > 0,

@@ -9,7 +9,7 @@ const STATES_MAX: usize = 10_000_000;
 fn usage() {
     println!("usage: redoubt-model [SETTING=NUMBER | FAULT=TIMES | bug=NAME]...\n");
     println!(
-        "settings: writes reads epochs proxies messages lease idle data forwards calm pauses recovers clients_only; states (how many at most)"
+        "settings: writes reads epochs proxies messages lease idle data forwards caches calm pauses recovers clients_only; states (how many at most)"
     );
     println!("\nfaults:");
     Fault::ALL

@@ -137,6 +137,12 @@ fn strangers_get_no_client_and_bind_no_proxy() {
 }
 
 #[test]
+fn no_cache_outlives_the_lease() {
+    let outcome = holds("caches=1 messages=1");
+    assert!(outcome.taken["is answered from a client's cache"] > 0);
+}
+
+#[test]
 fn a_promoted_server_has_no_client_of_its_own() {
     let outcome = holds("direct=1 reads=0 messages=1");
     assert!(outcome.taken["gets a client of its own"] > 0 && outcome.taken["promotes its server"] > 0);
@@ -211,6 +217,7 @@ const BROKEN: &[(&str, &str)] = &[
         "bug=promotion_keeps_clients direct=1 reads=0 messages=1",
         "is dirty",
     ),
+    ("bug=keeps_caching_clients caches=1 messages=1", "is stale"),
     (
         "bug=keeps_lease_without_progress hang=1 recovers=1 reads=0 messages=1",
         "can never serve again",

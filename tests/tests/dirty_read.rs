@@ -42,7 +42,11 @@ async fn client(cluster: &DevCluster) -> Raw {
 async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
     // The lease outlasts the outage, so only the commit holds the replies. Its lapse would also close the subscriber (H30).
     let args = vec![("proxy", "--lease-ms=60000".to_owned())];
-    let mut cluster = DevCluster::start(Options { args, ..Options::default() }).await;
+    let mut cluster = DevCluster::start(Options {
+        args,
+        ..Options::default()
+    })
+    .await;
     let (mut writer, mut reader) = (client(&cluster).await, client(&cluster).await);
     let (mut subscriber, mut multi) = (client(&cluster).await, client(&cluster).await);
     writer.send(&[b"SET", b"k", b"old"]).await;

@@ -31,7 +31,9 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
         ("RDBs can't be read", "rdb_unreadable"),
     ];
     eventually("the warnings in the status", SOON, || async {
-        let (_, status, _) = cluster.redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")]).await;
+        let (_, status, _) = cluster
+            .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
+            .await;
         let has_all = warnings.iter().all(|(words, _)| status.contains(words));
         has_all.then_some(()).ok_or(status)
     })

@@ -64,6 +64,23 @@ impl Steps<'_> {
             }
         }
         self.ask_directly(at, request);
+        if self.config.caches && !self.is_write(at) {
+            self.read_cache(at, request);
+        }
+    }
+
+    /// Invalidations keep a cache as new as its cell's last commit. The cell closes the client when the lease lapses (H30).
+    fn read_cache(&mut self, at: usize, request: Request) {
+        for proxy in self.state.proxies.iter() {
+            if proxy.serves() && (proxy.lease > 0 || self.config.has(Bug::KeepsCachingClients)) {
+                let cached = Request {
+                    progress: Progress::Released,
+                    sees: self.state.journal.stream.prefix(proxy.committed).effects(),
+                    ..request
+                };
+                self.set(at, "is answered from a client's cache", cached);
+            }
+        }
     }
 
     /// A replica promises its own clients nothing, and refuses their writes. A master answers them at once, and no gate holds the reply (H27).

@@ -198,8 +198,10 @@ impl Connection<'_> {
         let is_unwanted = self.replies.awaited == Awaited::Discarded || !self.is_sending;
         let unwanted_since = is_unwanted.then(|| self.unwanted_since.unwrap_or_else(|| env.now()));
         self.unwanted_since = unwanted_since.filter(|_| self.command.is_none());
-        let may_read =
-            self.is_sending && (self.command.is_some() || self.input.len() < REQUEST_HOLD_BYTES_MAX);
+        // The scanner limits a request. Behind an unanswered command, the client is read only to learn that it has left.
+        let has_room =
+            self.command.is_some() || self.replies.is_idle() || self.input.len() < REQUEST_HOLD_BYTES_MAX;
+        let may_read = self.is_sending && has_room;
         self.input.reserve(CLIENT_READ_BYTES_MIN);
         let from_server = async {
             let Some(server) = &mut self.server else {

@@ -1,9 +1,9 @@
 echo a-token-for-metrics >/etc/redoubt/metrics-token
 echo a-password >/etc/redoubt/redis-password
-redoubt certs certs --node 10.0.0.1 >/dev/null
-cp certs/node-10.0.0.1/ca.pem /etc/redoubt/ca.crt
-cp certs/node-10.0.0.1/cert.pem /etc/redoubt/proxy.crt
-cp certs/node-10.0.0.1/key.pem /etc/redoubt/proxy.key
+redoubt certs certs --cell 10.0.0.1 >/dev/null
+cp certs/cell-10.0.0.1/ca.pem /etc/redoubt/ca.crt
+cp certs/cell-10.0.0.1/cert.pem /etc/redoubt/proxy.crt
+cp certs/cell-10.0.0.1/key.pem /etc/redoubt/proxy.key
 mkdir /run/redis
 
 start_s3

@@ -101,8 +101,8 @@ pub struct Turns {
     open_since: Option<BootTime>,
     turn: Option<Turn>,
     failures: u32,
-    /// The failures of each replay since the last new base.
-    failures_of: BTreeMap<HolderId, u32>,
+    /// The failures of each replay since the last new base. Its name is the key, because it may die at each attempt.
+    failures_of: BTreeMap<String, u32>,
     not_before: Option<BootTime>,
     /// Live replicas that were found to differ by others than those that feed them, who are to hear of it; and when that was told.
     differing: BTreeMap<String, BootTime>,
@@ -130,8 +130,6 @@ impl Turns {
         if self.offers.len() < OFFERS_MAX || self.offers.contains_key(&holder) {
             self.offers.insert(holder, (offer.clone(), now));
         }
-        self.failures_of
-            .retain(|holder, _| self.offers.contains_key(holder));
         self.differing.retain(|_, at| now.since(*at) < UNFED_MAX);
         for replica in &offer.differing {
             if self.differing.len() < OFFERS_MAX {
@@ -196,7 +194,10 @@ impl Turns {
     fn failed(&mut self, why: String, now: BootTime) {
         if let Some(turn) = self.turn.take() {
             self.wanted |= turn.wanted;
-            *self.failures_of.entry(turn.holder).or_default() += 1;
+            if self.failures_of.len() >= OFFERS_MAX {
+                self.failures_of.clear();
+            }
+            *self.failures_of.entry(self.last.0.clone()).or_default() += 1;
         }
         let pause = PAUSE_MIN
             .saturating_mul(1 << self.failures.min(16))
@@ -208,12 +209,12 @@ impl Turns {
 
     fn least_loaded(&self) -> Option<HolderId> {
         let idle = self.offers.values().filter(|(o, _)| o.folding == Folding::Idle);
-        let rounds = |holder| {
+        let rounds = |replay: &String| {
             self.failures_of
-                .get(&holder)
+                .get(replay)
                 .map_or(0, |failures| failures / TRIES)
         };
-        idle.map(|(o, _)| (rounds(o.holder), o.load, o.holder))
+        idle.map(|(o, _)| (rounds(&o.replay), o.load, o.holder))
             .min()
             .map(|(_, _, holder)| holder)
     }

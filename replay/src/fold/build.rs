@@ -82,15 +82,19 @@ impl Fold<'_> {
         let journal = shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
         let mut scratch = Scratch::start(&shared.env, &config.scratch, &journal).await?;
         let (server, live, at) = self.live(&journal, scratch.announced()).await?;
+        // The master's backlog may have dropped these bytes by the time that the base is saved.
+        let uncommitted = match at < live.at {
+            true => Some(self.stream_of(&server, (live.replid, at..live.at)).await?),
+            false => None,
+        };
         let from = Standpoint::of(journal.base.as_ref());
         let here = walk(&shared.env, &shared.client, from, at);
         let saved = scratch.save_at(&shared.client, journal.base.clone(), at, here, self.progress);
         let (replid, here) = saved.await?;
         let mut ahead = None;
-        if at < live.at {
+        if let Some(stream) = uncommitted {
             self.say("the scratch server gets the master's uncommitted writes, only to be compared");
-            let stream = self.stream_of(&server, (live.replid, at)).await?;
-            ahead = Some(scratch.content_ahead(stream, replid, at..live.at).await?);
+            ahead = Some(scratch.content_ahead(&stream, replid, at..live.at).await?);
         }
         let content = scratch.finish(replid, &here, self.progress).await?;
         if !readable(&content.summary, &live.content.summary) {

@@ -89,11 +89,14 @@ impl Servers<'_> {
         let links_of = |standby: &Upstream| {
             let mut at_its_port = listed.clone();
             at_its_port.retain(|address| port_of(address) == port_of(&standby.address));
-            if at_its_port.is_empty() {
+            let mut links = if at_its_port.is_empty() {
                 listed.clone()
             } else {
                 at_its_port
-            }
+            };
+            // Another replay may feed it under this address.
+            links.extend((!is_local(&standby.address)).then(|| standby.address.clone()));
+            links
         };
         all.extend(standbys.into_iter().chain(masters).map(|upstream| Candidate {
             address: upstream.address.clone(),

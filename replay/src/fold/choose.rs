@@ -5,13 +5,14 @@ use super::candidates::{Candidate, Servers};
 use super::live::{self, Live};
 use crate::config::{COMMIT_POLL_EVERY, FOLD_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT};
 use crate::master::Shared;
+use bytes::Bytes;
 use redoubt_client::Description;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsNet;
 use redoubt_resp::psync::Auth;
 use redoubt_types::{Offset, ReplId};
+use std::ops::Range;
 use std::sync::Arc;
-use tokio::io::AsyncRead;
 
 /// The servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> Servers<'_> {
@@ -107,15 +108,15 @@ impl Fold<'_> {
         Ok((live, committed))
     }
 
-    /// Opens the master's stream at `from`.
+    /// Reads a part of the master's stream.
     pub(super) async fn stream_of(
         &self,
         master: &Candidate,
-        from: (ReplId, Offset),
-    ) -> Result<impl AsyncRead + Unpin + use<>, FoldError> {
+        part: (ReplId, Range<Offset>),
+    ) -> Result<Bytes, FoldError> {
         let env = self.env_towards(master)?;
-        let opened = live::stream(&env, &master.address, self.auth_for(master), from).await;
-        opened.map_err(|source| FoldError::Live {
+        let read = live::stream(&env, &master.address, self.auth_for(master), part).await;
+        read.map_err(|source| FoldError::Live {
             server: master.to_string(),
             source,
         })

@@ -7,14 +7,15 @@
 
 use crate::config::{LIVE_ANSWER_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
 use crate::scratch::Content;
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
 use redoubt_resp::psync::{Auth, HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
 use redoubt_types::{Offset, ReplId};
 use std::io;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use std::ops::Range;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// What a live replica holds.
 #[derive(Clone, Debug)]
@@ -79,7 +80,7 @@ pub(super) async fn read(
     Ok(Live { replid, at, content })
 }
 
-/// Opens the stream of the master at `address`, after the offset `from` of `replid`.
+/// Reads the bytes `range` of the stream `replid` from the backlog of the master at `address`.
 ///
 /// # Errors
 /// [`LiveError`].
@@ -87,8 +88,8 @@ pub(super) async fn stream(
     env: &Env,
     address: &str,
     auth: Option<Auth>,
-    (replid, from): (ReplId, Offset),
-) -> Result<impl AsyncRead + Unpin + use<>, LiveError> {
+    (replid, range): (ReplId, Range<Offset>),
+) -> Result<Bytes, LiveError> {
     let mut link = Link::connect(env, address).await?;
     let identity = ReplicaIdentity {
         auth,
@@ -96,12 +97,16 @@ pub(super) async fn stream(
         version: None,
         rdb_only: false,
     };
-    match link.ask(identity, replid, from).await? {
-        None => Ok(AsyncReadExt::chain(io::Cursor::new(link.input), link.conn)),
-        Some(_) => Err(LiveError::Refused(format!(
+    let (from, len) = (range.start, (range.end.get() - range.start.get()) as usize);
+    if link.ask(identity, replid, from).await?.is_some() {
+        return Err(LiveError::Refused(format!(
             "its backlog does not reach back to {from}"
-        ))),
+        )));
     }
+    while link.input.len() < len {
+        link.more(LIVE_SILENCE_MAX).await?;
+    }
+    Ok(link.input.split_to(len).freeze())
 }
 
 impl Link {
@@ -138,6 +143,11 @@ impl Link {
             out.clear();
             match handshake.feed(&mut self.input, &mut out)? {
                 Some(HandshakeOutcome::FullResync { replid, offset }) => return Ok(Some((replid, offset))),
+                Some(HandshakeOutcome::Continue { replid: Some(other) }) if other != replid => {
+                    return Err(LiveError::Refused(format!(
+                        "it continues under the replid {other}"
+                    )));
+                }
                 Some(HandshakeOutcome::Continue { .. }) => return Ok(None),
                 Some(HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why)) => {
                     return Err(LiveError::Refused(why));

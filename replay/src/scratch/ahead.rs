@@ -16,20 +16,20 @@ use redoubt_resp::psync::{MasterHandshake, PsyncAnswer};
 use redoubt_types::{Offset, ReplId};
 use std::io;
 use std::ops::Range;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The base waits under this name while the server saves again.
 const KEPT: &str = "base.rdb";
 
 impl Scratch {
-    /// Feeds the bytes `range` of a master's `stream` to the server, which stands at their start under `replid`. Returns the
+    /// Feeds `stream`, the bytes `range` of a master's stream, to the server, which stands at their start under `replid`. Returns the
     /// server's content at their end. The RDB that the server had saved stays.
     ///
     /// # Errors
     /// [`ScratchError`].
     pub(crate) async fn content_ahead(
         &mut self,
-        stream: impl AsyncRead + Unpin,
+        stream: &[u8],
         replid: ReplId,
         range: Range<Offset>,
     ) -> Result<Content, ScratchError> {
@@ -52,7 +52,7 @@ impl Scratch {
             let from = range.start;
             PsyncAnswer::Continue { replid, from }.encode(true, &mut answer);
             link.write_all(&answer).await?;
-            tokio::io::copy(&mut stream.take(range.end.get() - from.get()), &mut link).await?;
+            link.write_all(stream).await?;
             while server.replication().await.map_err(io::Error::other)?.offset != range.end {
                 env.sleep(FEED_POLL_EVERY).await;
             }

@@ -107,4 +107,8 @@ fn h19_a_standby_that_is_read_through_a_socket_is_reloaded_under_its_announced_a
         servers("b", &own, &cells).candidates(&[])[2].links,
         ["10.0.0.9:7202"]
     );
+
+    let cells = [upstream("c", "10.0.0.2:7202", false)];
+    let links = &servers("b", &own, &cells).candidates(&[])[2].links;
+    assert!(links.contains(&cells[0].address), "{links:?}");
 }

@@ -66,10 +66,11 @@ impl ReplicaBoard {
         }
     }
 
-    /// Whether some online replica can be reached only from its own host.
+    /// Whether some replica can be reached only from its own host. One that still catches up counts: its replay waits for it, and
+    /// another replay of an earlier release would fail at once.
     pub(super) fn has_one_on_loopback(&self, env: &Env) -> bool {
         let mut reports = self.fresh(env).into_iter().filter_map(|status| status.report);
-        reports.any(|replica| replica.state == "online" && is_loopback(host_of(&replica.address)))
+        reports.any(|replica| is_loopback(host_of(&replica.address)))
     }
 
     pub(super) fn fresh(&self, env: &Env) -> Vec<v1::ReplicaStatus> {

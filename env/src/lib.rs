@@ -27,7 +27,7 @@ pub use umask::close_new_files_to_others;
 
 use clock::{Clock, RealClock};
 use files::{Files, RealFiles};
-use net::{BoxFuture, Conn, Net, RealNet};
+use net::{BoxFuture, Conn, Names, Net};
 use redoubt_types::{BootTime, WallTime};
 use std::future::Future;
 use std::io;
@@ -56,7 +56,7 @@ impl Env {
         Env {
             clock: Arc::new(RealClock),
             files: Arc::new(RealFiles),
-            net: Arc::new(RealNet),
+            net: Arc::new(Names::system()),
             net_to_nodes: None,
             threads: Arc::default(),
         }

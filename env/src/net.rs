@@ -2,10 +2,12 @@
 
 mod accepted;
 mod listeners;
+mod names;
 mod prepared;
 pub mod tls;
 
 pub use listeners::Listeners;
+pub(crate) use names::Names;
 pub use prepared::{Prepare, Prepared};
 
 use accepted::Accepted;
@@ -13,10 +15,10 @@ use redoubt_types::limits::{TCP_KEEPALIVE_EVERY, TCP_KEEPALIVE_IDLE, TCP_KEEPALI
 use rustix::net::sockopt;
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UnixStream, lookup_host};
 
 /// What the address of a socket in the file system begins with.
 pub const UNIX: &str = "unix:";
@@ -57,7 +59,7 @@ pub trait Net: Send + Sync {
     /// Connects to `addr`: `host:port`, with TCP_NODELAY, or `unix:PATH`. The caller sets the deadline.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>>;
 
-    /// Listens on `addr` (`ip:port`; port 0 picks a free one).
+    /// Listens on `host:port`. A name stands for all its addresses on this machine. Port 0 picks a free port.
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }
 
@@ -72,20 +74,64 @@ impl Net for RealNet {
             if let Some(path) = addr.strip_prefix(UNIX) {
                 return Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn Conn>);
             }
-            let stream = TcpStream::connect(addr).await?;
-            stream.set_nodelay(true)?;
-            keep_alive(&stream)?;
-            Ok(Box::new(stream) as Box<dyn Conn>)
+            connect_tcp(addr).await
         })
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        Box::pin(async move {
-            let listener = TcpListener::bind(addr).await?;
-            // A second call only changes the backlog.
-            rustix::net::listen(&listener, LISTEN_BACKLOG)?;
-            Ok(Box::new(RealListener(listener)) as Box<dyn Listener>)
-        })
+        Box::pin(async move { bind_all(lookup_host(addr).await?.collect()).await })
+    }
+}
+
+/// The machine's network, with a memory of the addresses of names.
+impl Net for Names {
+    fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
+        if addr.starts_with(UNIX) || addr.parse::<SocketAddr>().is_ok() {
+            return RealNet.connect(addr);
+        }
+        Box::pin(async move { connect_tcp(&self.resolve(addr).await?[..]).await })
+    }
+
+    fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        RealNet.listen(addr)
+    }
+}
+
+async fn connect_tcp(addresses: impl ToSocketAddrs) -> io::Result<Box<dyn Conn>> {
+    let stream = TcpStream::connect(addresses).await?;
+    stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
+    Ok(Box::new(stream))
+}
+
+/// Listens on each of a name's `addresses` that this machine has. A peer may resolve the name to any of them.
+async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
+    let mut bound: Vec<SocketAddr> = Vec::new();
+    let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
+    let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+    for mut address in addresses {
+        if let Some(first) = bound.first() {
+            address.set_port(first.port());
+        }
+        if bound.contains(&address) {
+            continue;
+        }
+        match TcpListener::bind(address).await {
+            Ok(listener) => {
+                // A second call only changes the backlog.
+                rustix::net::listen(&listener, LISTEN_BACKLOG)?;
+                bound.push(listener.local_addr()?);
+                listeners.push(Box::new(RealListener(listener)));
+            }
+            // Some peers would reach the other program there.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+            // The address belongs to another host, or this host has no IPv6.
+            Err(error) => failure = error,
+        }
+    }
+    match listeners.len() {
+        0 | 1 => listeners.pop().ok_or(failure),
+        _ => Ok(Box::new(Listeners::new(listeners))),
     }
 }
 
@@ -127,5 +173,35 @@ mod tests {
         let connect = |_| std::net::TcpStream::connect_timeout(&address, Duration::from_secs(10));
         let clients: io::Result<Vec<_>> = (0..burst).map(connect).collect();
         assert_eq!(clients.unwrap().len(), burst);
+    }
+
+    fn addresses(hosts: &[&str], port: u16) -> Vec<SocketAddr> {
+        let address = |host: &&str| SocketAddr::new(host.parse().unwrap(), port);
+        hosts.iter().map(address).collect()
+    }
+
+    #[tokio::test]
+    async fn a_port_listens_on_every_address_of_its_name_that_the_host_has() {
+        // No host has an address of the range for documentation.
+        let hosts = ["192.0.2.1", "127.0.77.1", "127.0.77.2", "127.0.77.1"];
+        let mut listener = bind_all(addresses(&hosts, 0)).await.unwrap();
+        let first: SocketAddr = listener.local_addr().parse().unwrap();
+        for address in addresses(&hosts[1..], first.port()) {
+            let client = TcpStream::connect(address).await.unwrap();
+            let (_conn, peer) = listener.accept().await.unwrap();
+            assert_eq!(peer, client.local_addr().unwrap().to_string());
+        }
+        let foreign = bind_all(addresses(&hosts[..1], 0)).await.err().unwrap();
+        assert_eq!(foreign.kind(), io::ErrorKind::AddrNotAvailable);
+    }
+
+    #[tokio::test]
+    async fn a_port_is_refused_if_another_program_has_it_on_any_address_of_the_name() {
+        let other = TcpListener::bind("127.0.78.2:0").await.unwrap();
+        let all = addresses(&["127.0.78.1", "127.0.78.2"], other.local_addr().unwrap().port());
+        assert_eq!(
+            bind_all(all).await.err().unwrap().kind(),
+            io::ErrorKind::AddrInUse
+        );
     }
 }

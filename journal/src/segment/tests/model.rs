@@ -108,3 +108,43 @@ fn a_log_closes_on_a_disk_that_has_no_room_for_its_last_mark() {
     let seed = 13_530_413_926_252_167_086;
     assert_eq!(World::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
 }
+
+/// As above, but the spare is nearly complete. A lack of space alone would let the start keep it.
+#[test]
+fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
+    let fail = |nth, fault| Act::Fail {
+        nth,
+        fault,
+        kill: false,
+    };
+    let append = |sizes: &[usize]| Act::Append {
+        sizes: sizes.to_vec(),
+        new_term: false,
+    };
+    let acts = [
+        fail(1, Fault::Io),
+        Act::Provide,
+        append(&[0]),
+        Act::Close,
+        fail(25, Fault::NoSpace),
+        Act::Read,
+        append(&[313, 7545]),
+        append(&[121, 0]),
+        fail(26, Fault::Io),
+        Act::Turn,
+        Act::Provide,
+        Act::Read,
+        append(&[0]),
+        Act::Kill,
+    ];
+    let seed = 43_458_665_893_895_397;
+    let mut world = World::new(SimFiles::new(seed), seed);
+    let outcome = world.run(&acts);
+    assert!(
+        world
+            .files()
+            .failed_calls()
+            .ends_with(&[Call::Allocate, Call::Write])
+    );
+    assert_eq!(outcome, Ok(()));
+}

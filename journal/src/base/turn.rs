@@ -101,8 +101,8 @@ pub struct Turns {
     open_since: Option<BootTime>,
     turn: Option<Turn>,
     failures: u32,
-    /// The failures of each replay since the last new base. Its name is the key, because it may die at each attempt.
-    failures_of: BTreeMap<String, u32>,
+    /// The failures of each replay since the last new base. The key has its name, because it may die at each attempt.
+    failures_of: BTreeMap<(String, HolderId), u32>,
     not_before: Option<BootTime>,
     /// Live replicas that were found to differ by others than those that feed them, who are to hear of it; and when that was told.
     differing: BTreeMap<String, BootTime>,
@@ -197,7 +197,10 @@ impl Turns {
             if self.failures_of.len() >= OFFERS_MAX {
                 self.failures_of.clear();
             }
-            *self.failures_of.entry(self.last.0.clone()).or_default() += 1;
+            *self
+                .failures_of
+                .entry((self.last.0.clone(), turn.holder))
+                .or_default() += 1;
         }
         let pause = PAUSE_MIN
             .saturating_mul(1 << self.failures.min(16))
@@ -209,12 +212,19 @@ impl Turns {
 
     fn least_loaded(&self) -> Option<HolderId> {
         let idle = self.offers.values().filter(|(o, _)| o.folding == Folding::Idle);
-        let rounds = |replay: &String| {
-            self.failures_of
-                .get(replay)
-                .map_or(0, |failures| failures / TRIES)
+        // A replay keeps its name through a restart. The holder tells apart two replays that have the same name.
+        let rounds = |offer: &Offer| {
+            let of_name = self
+                .failures_of
+                .iter()
+                .filter(|((name, _), _)| *name == offer.replay);
+            let of_holder = self.failures_of.get(&(offer.replay.clone(), offer.holder));
+            (
+                of_name.map(|(_, failures)| failures).sum::<u32>() / TRIES,
+                of_holder.map_or(0, |failures| failures / TRIES),
+            )
         };
-        idle.map(|(o, _)| (rounds(&o.replay), o.load, o.holder))
+        idle.map(|(o, _)| (rounds(o), o.load, o.holder))
             .min()
             .map(|(_, _, holder)| holder)
     }
@@ -427,14 +437,20 @@ mod tests {
 
     #[test]
     fn a_replay_that_keeps_failing_leaves_the_turn_to_the_last_resort() {
-        let (mut turns, mut attempts) = (Turns::default(), 0);
-        let last_resort_begins = (0..60).map(at).any(|now| {
-            if turns.hear(offer(1, 1, Folding::Idle), true, now) {
-                attempts += 1;
-                turns.hear(offer(1, 1, Folding::Failed("no server".to_owned())), true, now);
-            }
-            turns.hear(offer(2, Offer::LAST_RESORT, Folding::Idle), true, now)
-        });
-        assert_eq!((last_resort_begins, attempts), (true, TRIES));
+        for name in ["replay-1", "replay-2"] {
+            let (mut turns, mut attempts) = (Turns::default(), 0);
+            let last_resort = Offer {
+                replay: name.to_owned(),
+                ..idle(2, Offer::LAST_RESORT)
+            };
+            let last_resort_begins = (0..60).map(at).any(|now| {
+                if turns.hear(idle(1, 1), true, now) {
+                    attempts += 1;
+                    turns.hear(offer(1, 1, Folding::Failed("no server".to_owned())), true, now);
+                }
+                turns.hear(last_resort.clone(), true, now)
+            });
+            assert_eq!((last_resort_begins, attempts), (true, TRIES), "{name}");
+        }
     }
 }

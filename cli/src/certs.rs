@@ -24,13 +24,18 @@ const KEY: &str = "key.pem";
 /// # Errors
 /// When an authority that is there can't be used, or files can't be written.
 pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
+    if !asked.revoke.is_empty() {
+        // A mistyped directory must not get a new CA.
+        read(env, &asked.dir.join(CA))?;
+    }
     let (authority, is_new) = authority(env, &asked.dir)?;
+    revoke(env, asked, &authority)?;
     let journals: Vec<_> = asked.journals.iter().map(JournalName::as_str).collect();
     let mut subjects: Vec<_> = subjects(asked).into_iter().map(|s| (s, &journals[..])).collect();
     if is_new && asked.admin.is_empty() {
         subjects.push((subject(Role::Admin, "admin", asked.days), &[]));
     }
-    if subjects.is_empty() {
+    if subjects.is_empty() && asked.revoke.is_empty() {
         return Err(Failure::failed(
             "the authority is there already, and nobody was named: say --node, --cell, --reader or --admin",
         ));
@@ -45,6 +50,36 @@ pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
         sign(env, &asked.dir, &authority, &subject, journals)?;
         let made = asked.dir.join(&subject.name);
         output::line(&format!("{}  {role}", made.display()));
+    }
+    Ok(())
+}
+
+/// Appends a revocation list to the CA file for each certificate of `--revoke`.
+fn revoke(env: &Env, asked: &Certs, authority: &Authority) -> Result<(), Failure> {
+    let ca = asked.dir.join(CA);
+    for file in &asked.revoke {
+        let list = authority.revoke(read(env, file)?.as_bytes(), now(env));
+        let list = list.map_err(|e| Failure::failed(format!("{} can't be revoked: {e}", file.display())))?;
+        write(&ca, &format!("{}\n{list}", read(env, &ca)?.trim_end()))?;
+        output::line(&format!(
+            "{}  revoked once every host has the new {}",
+            file.display(),
+            ca.display()
+        ));
+        copy_ca(env, &asked.dir)?;
+    }
+    Ok(())
+}
+
+/// Updates the CA file in each host's directory. Otherwise a host that is set up again would lose the revocations.
+fn copy_ca(env: &Env, dir: &Path) -> Result<(), Failure> {
+    let ca = read(env, &dir.join(CA))?;
+    let names = env.files().list(dir);
+    for name in names.map_err(|e| Failure::io(format_args!("list {}", dir.display()), &e))? {
+        let own = dir.join(name);
+        if read(env, &own.join(CERT)).is_ok() {
+            write(&own.join(CA), &ca)?;
+        }
     }
     Ok(())
 }
@@ -131,9 +166,7 @@ fn sign(
     env.files()
         .create_dir(&own)
         .map_err(|e| Failure::io(format_args!("make {}", own.display()), &e))?;
-    let ca = plain_files::read(env.files().as_ref(), &dir.join(CA));
-    let ca = ca.map_err(|e| Failure::io(format_args!("read {}", dir.join(CA).display()), &e))?;
-    write(&own.join(CA), &String::from_utf8_lossy(&ca))?;
+    write(&own.join(CA), &read(env, &dir.join(CA))?)?;
     write(&own.join(KEY), &signed.key)?;
     write(&own.join(CERT), &signed.cert)
 }
@@ -156,6 +189,12 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
         ))),
         _ => Ok(()),
     }
+}
+
+fn read(env: &Env, path: &Path) -> Result<String, Failure> {
+    let bytes = plain_files::read(env.files().as_ref(), path);
+    let bytes = bytes.map_err(|e| Failure::io(format_args!("read {}", path.display()), &e))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {

@@ -1,11 +1,13 @@
 //! The file seam. All calls block: only a storage thread makes them.
 
 use redoubt_types::limits::PASSWORD_BYTES_MAX;
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 
 /// An open file. All positions and lengths are bytes.
 #[expect(
@@ -214,20 +216,44 @@ pub fn read_through(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a file that holds one line, a password.
+/// Returns `text` without the byte order mark that some editors put at the start of a file.
+pub fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
+/// Reads a file that holds one line, a password. A byte order mark is no part of the password, but spaces are.
 ///
 /// # Errors
 /// When it holds none, or more than one line, or what the operating system says.
 pub fn read_password(files: &dyn Files, path: &Path) -> io::Result<String> {
     let bytes = read_small(files, path, PASSWORD_BYTES_MAX)?;
-    let text = String::from_utf8(bytes).map_err(io::Error::other)?;
+    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
+        return Err(io::Error::other("the file is in UTF-16; save it as UTF-8"));
+    }
+    let text = str::from_utf8(without_bom(&bytes)).map_err(io::Error::other)?;
     let password = text.trim_end_matches(['\r', '\n']);
-    let why = match () {
-        () if password.is_empty() => "is empty",
-        () if password.contains('\n') => "has more than one line",
-        () => return Ok(password.to_owned()),
-    };
-    Err(io::Error::other(format!("the file {why}")))
+    if password.is_empty() {
+        return Err(io::Error::other("the file is empty"));
+    }
+    if password.contains('\n') {
+        return Err(io::Error::other("the file has more than one line"));
+    }
+    if password.trim() != password {
+        warn_of_space(path);
+    }
+    Ok(password.to_owned())
+}
+
+/// Warns once for each file, because some files are read for every request.
+fn warn_of_space(path: &Path) {
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.insert(path.to_owned()) {
+        tracing::warn!(
+            "the secret in {} begins or ends with a space, which counts as part of it; remove the space if it is a mistake",
+            path.display()
+        );
+    }
 }
 
 /// Whether an error of this kind says that there is no room for what was to be written: the volume is full (`ENOSPC`), its
@@ -247,10 +273,12 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
     if volume.total > 0 && len.saturating_sub(file.taken()?) > volume.free {
         return Err(rustix::io::Errno::NOSPC.into());
     }
-    file.allocate(len).inspect_err(|_| {
-        // What was refused is the error to tell of, whatever becomes of this.
-        let _ = file.len().and_then(|len| file.set_len(len));
-    })
+    file.allocate(len)
+        .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
+            // A caller goes on after a lack of space, but must not go on with a file that the disk can't change.
+            Err(failure) if !is_no_room(failure.kind()) => failure,
+            _ => refusal,
+        })
 }
 
 /// Whether `error` says that the disk can't give back what it was given (`EIO`).
@@ -448,6 +476,19 @@ impl Files for RealFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_loses_its_byte_order_mark_and_keeps_its_spaces() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |content: &[u8]| {
+            fs::write(file.path(), content).unwrap();
+            read_password(&RealFiles, file.path()).map_err(|error| error.to_string())
+        };
+        assert_eq!(read("\u{feff}secret\r\n".as_bytes()).unwrap(), "secret");
+        assert_eq!(read(b"secret \n").unwrap(), "secret ");
+        assert_eq!(read("\u{feff}\n".as_bytes()).unwrap_err(), "the file is empty");
+        assert!(read(b"\xff\xfes\0").unwrap_err().contains("UTF-16"));
+    }
 
     #[test]
     fn a_full_volume_and_a_quota_are_both_no_room() {

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::prometheus_text;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Task};
+use redoubt_security::Reloads;
 use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::limits::{ACCEPT_PAUSE, METRICS_CONNECTIONS_MAX, METRICS_DEADLINE};
 use std::convert::Infallible;
@@ -82,11 +83,12 @@ where
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr());
     // Only a few pages are made at a time. Health checks don't wait for them.
     let turns = Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX));
+    let reloads = place.ports.reloads;
     let page = move || {
-        let (turns, page) = (Arc::clone(&turns), page());
+        let (turns, page, reloads) = (Arc::clone(&turns), page(), reloads.clone());
         async move {
             let _turn = turns.acquire().await;
-            page.await
+            with_expiries(page.await, &reloads)
         }
     };
     let (page, more) = (Arc::new(page), Arc::new(more));
@@ -116,6 +118,25 @@ where
             }
         }
     }))
+}
+
+/// Adds the metric that all services share.
+fn with_expiries(mut page: Page, reloads: &Reloads) -> Page {
+    let samples = reloads.expiries().into_iter().map(|expiry| {
+        let labels = vec![
+            ("kind", if expiry.is_ca { "ca" } else { "own" }.to_owned()),
+            ("file", expiry.file.display().to_string()),
+            ("subject", expiry.subject),
+            ("serial", expiry.serial),
+        ];
+        (labels, expiry.unix_seconds.into())
+    });
+    page.gauges(
+        "certificate_expiry_timestamp_seconds",
+        "When a loaded certificate expires",
+        samples,
+    );
+    page
 }
 
 /// One request, and the end of its connection.

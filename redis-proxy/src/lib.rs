@@ -305,9 +305,9 @@ fn register_certificates(
         });
     }
     if let Some(tls) = tls {
-        reloads.add("the TLS port's certificates", move || tls.read_again());
+        reloads.add_certificates("the TLS port's certificates", tls.certificates());
     }
     if let Some(net) = upstream {
-        reloads.add("the upstream certificates", move || net.read_again());
+        reloads.add_certificates("the upstream certificates", net.certificates());
     }
 }

@@ -2,11 +2,13 @@
 
 use crate::Role;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
+use std::io;
 use time::{Duration, OffsetDateTime};
 use x509_parser::pem::parse_x509_pem;
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 /// How long an authority's own certificate is valid: it can't be renewed without all others.
 const AUTHORITY_DAYS: i64 = 20 * 365;
@@ -125,6 +127,43 @@ impl Authority {
             cert,
             key: key.serialize_pem(),
         })
+    }
+
+    /// Signs a revocation list with the first certificate of `pem` as its only entry. All lists in a CA file count together.
+    ///
+    /// # Errors
+    /// When `pem` holds no certificate of this authority.
+    pub fn revoke(&self, pem: &[u8], now: OffsetDateTime) -> io::Result<String> {
+        let missing = || io::Error::other("there is no certificate in it");
+        let (_, pem) = parse_x509_pem(pem).map_err(|_| missing())?;
+        let certificate = pem.parse_x509().map_err(|_| missing())?;
+        let params = CertificateRevocationListParams {
+            this_update: now,
+            next_update: now + Duration::days(AUTHORITY_DAYS),
+            crl_number: now.unix_timestamp().unsigned_abs().into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![RevokedCertParams {
+                serial_number: SerialNumber::from_slice(certificate.raw_serial()),
+                revocation_time: now,
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = params.signed_by(&self.issuer).map_err(io::Error::other)?;
+        let (_, signed) = CertificateRevocationList::from_der(list.der()).map_err(io::Error::other)?;
+        if signed.issuer().as_raw() != certificate.issuer().as_raw() {
+            return Err(io::Error::other(format!(
+                "another CA has signed it: {}",
+                certificate.issuer()
+            )));
+        }
+        if certificate.subject().as_raw() == certificate.issuer().as_raw() {
+            return Err(io::Error::other(
+                "it is the CA's own certificate; replace the CA instead",
+            ));
+        }
+        list.pem().map_err(io::Error::other)
     }
 }
 

@@ -100,8 +100,7 @@ impl ClusterTls {
         let Some(net) = self.net(env)? else {
             return Ok(env.clone());
         };
-        let reloaded = net.clone();
-        reloads.add("the cluster certificates", move || reloaded.read_again());
+        reloads.add_certificates("the cluster certificates", net.certificates());
         // A cell's certificate is for its host as well; whoever has it is no node yet.
         let net = net.demanding(Arc::new(|shown| match Caller::of(shown)? {
             node if node.may(Role::Node) => Ok(()),
@@ -127,3 +126,6 @@ impl ClusterTls {
         TlsServer::new(Arc::clone(env.files()), files).map(Some)
     }
 }
+
+#[cfg(test)]
+mod tests;

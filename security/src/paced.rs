@@ -1,8 +1,10 @@
 //! Warnings that a peer can cause at will, and that must not flood the log.
 
 use redoubt_env::Env;
+use redoubt_env::net::host_of;
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +37,19 @@ impl PacedLog {
         if recent.len() < WARNINGS_MAX && !recent.contains_key(&text) {
             tracing::warn!("{text}");
             recent.insert(text, now);
+        }
+    }
+
+    /// Logs why a TLS port refused `peer`. The peer only gets an alert's number. A peer that merely hangs up is a health check.
+    pub fn refused_handshake(&self, peer: &str, error: &io::Error) {
+        if matches!(
+            error.kind(),
+            io::ErrorKind::InvalidData | io::ErrorKind::PermissionDenied
+        ) {
+            self.warn(format!(
+                "a TLS connection from {} was refused: {error}",
+                host_of(peer)
+            ));
         }
     }
 }

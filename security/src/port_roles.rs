@@ -6,7 +6,7 @@
 use crate::caller::PREFIX;
 use crate::{Caller, ClusterTls, Role};
 use redoubt_env::Env;
-use redoubt_env::files::read_small;
+use redoubt_env::files::{read_small, without_bom};
 use std::io;
 use std::path::Path;
 use x509_parser::pem::Pem;
@@ -78,7 +78,7 @@ impl PortRoles {
 /// One name from each certificate of a PEM file.
 fn names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
     let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
-    let blocks = Pem::iter_from_buffer(&text).map_while(Result::ok);
+    let blocks = Pem::iter_from_buffer(without_bom(&text)).map_while(Result::ok);
     Ok(blocks
         .filter_map(|pem| Some(name(&pem.parse_x509().ok()?)))
         .collect())

@@ -1,10 +1,15 @@
-//! The credentials that a service reads again at SIGHUP.
+//! The credentials that a service reads again at SIGHUP, and the expiry of its certificates.
 
-use std::collections::BTreeMap;
+use redoubt_env::net::tls::{Certificates, Expiry};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
-type Reload = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
+#[derive(Clone)]
+enum Reload {
+    Certificates(Arc<dyn Certificates>),
+    Other(Arc<dyn Fn() -> io::Result<()> + Send + Sync>),
+}
 
 /// The parts of a service register their credentials here. Clones share the list.
 #[derive(Clone, Default)]
@@ -14,7 +19,21 @@ impl Reloads {
     /// Registers `reload`, which MUST keep the old credentials when it fails. It replaces an earlier entry of the same `name`, which is
     /// a plural for the log: "the TLS port's certificates".
     pub fn add(&self, name: &'static str, reload: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
-        self.entries().insert(name, Arc::new(reload));
+        self.entries().insert(name, Reload::Other(Arc::new(reload)));
+    }
+
+    /// As [`Reloads::add`], for certificates. The service's metrics then show when they expire.
+    pub fn add_certificates(&self, name: &'static str, certificates: Arc<dyn Certificates>) {
+        self.entries().insert(name, Reload::Certificates(certificates));
+    }
+
+    /// When each registered certificate expires.
+    pub fn expiries(&self) -> BTreeSet<Expiry> {
+        let expiries = |reload: &Reload| match reload {
+            Reload::Certificates(certificates) => certificates.expiries(),
+            Reload::Other(_) => Vec::new(),
+        };
+        self.entries().values().flat_map(expiries).collect()
     }
 
     /// Whether nothing is registered.
@@ -27,7 +46,10 @@ impl Reloads {
         let entries = self.entries().clone();
         entries
             .into_iter()
-            .map(|(name, reload)| (name, reload()))
+            .map(|(name, reload)| match reload {
+                Reload::Certificates(certificates) => (name, certificates.read_again()),
+                Reload::Other(reload) => (name, reload()),
+            })
             .collect()
     }
 

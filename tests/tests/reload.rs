@@ -122,11 +122,34 @@ async fn certificates_and_the_token_are_reloaded_unless_they_are_bad() {
         assert!(old_client.connect(tls).await.is_ok() && new_client.connect(tls).await.is_err());
         assert!(accepts("old").await && !accepts("").await);
 
-        install(&new, "new");
+        let expiries = async |token: &str| {
+            let page = get(&service.metrics, "/metrics", token).await;
+            let samples = page
+                .lines()
+                .filter(|line| line.contains("_certificate_expiry_timestamp_seconds{"));
+            samples.map(str::to_owned).collect::<Vec<_>>()
+        };
+        let before = expiries("old").await;
+        assert_eq!(before.len(), 2, "{before:?}");
+        assert!(
+            before[0].contains(r#"kind="ca""#) && before[1].contains("CN=node-127.0.0.1"),
+            "{before:?}"
+        );
+
+        install(&new, "\u{feff}new");
         let logged = hang_up(&service, "no key needs a restart").await;
         assert_eq!(logged.matches("were read again").count(), 3, "{logged}");
         logs(&service.program, "the cluster certificates were read again").await;
         assert!(new_client.connect(tls).await.is_ok() && old_client.connect(tls).await.is_err());
         assert!(accepts("new").await && !accepts("old").await);
+        let after = expiries("new").await;
+        assert!(
+            after.len() == 2 && after.iter().all(|sample| !before.contains(sample)),
+            "{after:?}"
+        );
+
+        install(&new, "new ");
+        assert!(!accepts("new").await);
+        logs(&service.program, "token begins or ends with a space").await;
     }
 }

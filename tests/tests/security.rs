@@ -210,6 +210,38 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
 }
 
 #[tokio::test]
+async fn a_revoked_admin_is_locked_out_without_a_restart_and_a_new_certificate_works() {
+    let cluster = DevCluster::start(Options {
+        tls: true,
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    let dir = cluster.dir.join("tls");
+    certs(&dir, &["--admin", "ann"]).await;
+    let ann = cluster.certificate("ann");
+    let connected = client(cluster.endpoints(), &ann);
+    connected.describe(SOON).await.unwrap();
+
+    let own = ann.cluster_cert.as_ref().unwrap().to_str().unwrap();
+    certs(&dir, &["--revoke", own]).await;
+    for node in ["journal-1", "journal-2", "journal-3"] {
+        eventually("the node refuses the certificate", SOON, || async {
+            let _refused = connected.describe(Duration::from_secs(1)).await;
+            let log = cluster.log(node);
+            log.contains("lists it as revoked").then_some(()).ok_or(log)
+        })
+        .await;
+    }
+    assert!(connected.describe(Duration::from_secs(1)).await.is_err());
+    let why = refused(&cluster, &ann).await;
+    assert!(why.contains("revoked; get a new certificate"), "{why}");
+
+    certs(&dir, &["--admin", "ann"]).await;
+    client(cluster.endpoints(), &ann).describe(SOON).await.unwrap();
+}
+
+#[tokio::test]
 async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
     let cluster = DevCluster::start(Options {
         tls: true,

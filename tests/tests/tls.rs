@@ -3,7 +3,7 @@
 use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
-use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
+use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
 use redoubt_tests::{Authority, DevCluster, Options, Server, eventually, free_base, wait_equal};
 use rustix::process::Signal;
 use std::path::Path;
@@ -295,4 +295,87 @@ async fn certificates_are_read_again_at_sighup() {
         .expect("in time")
         .expect("it is answered");
     assert_eq!(&pong, b"+PONG\r\n");
+}
+
+/// Runs `command` with bash in `dir`.
+async fn bash(dir: &Path, command: &str) {
+    let mut bash = tokio::process::Command::new("bash");
+    let output = bash
+        .args(["-ec", command])
+        .current_dir(dir)
+        .output()
+        .await
+        .expect("bash is there");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
+
+#[tokio::test]
+async fn certificates_of_openssl_work_or_are_refused_with_the_command_that_mends_them() {
+    let cell = Cell::start(&[]).await;
+    let dir = cell.dir.path();
+    let new_key = |name: &str, curve: &str| {
+        format!(
+            "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -subj /CN={name} -keyout {name}.key"
+        )
+    };
+    let sign = |name: &str, curve: &str, options: &str| {
+        let key = new_key(name, curve);
+        format!("{key} | openssl x509 -req -CA own.crt -CAkey own.key -out {name}.crt {options}")
+    };
+    let extension = "-extfile <(echo subjectAltName=DNS:HOST)";
+    let script = [
+        new_key("own", "P-256") + " -x509 -out own.crt",
+        sign("good", "P-256", extension),
+        sign("large", "P-521", extension),
+        // OpenSSL 3.2 and later sign version 1 only on request.
+        "v1=$(openssl req -help 2>&1 | grep -o -m1 -e -x509v1 || echo -x509)".to_owned(),
+        new_key("old", "P-256") + " -config /dev/null $v1 -CA own.crt -CAkey own.key -out old.crt",
+        "cat own.crt >> first.ca".to_owned(),
+    ];
+    bash(dir, &script.join("\n")).await;
+    let ping = async |name: &str| {
+        let [cert, key] = ["crt", "key"].map(|kind| format!("{}/{name}.{kind}", dir.display()));
+        let tls = ["--cacert", &cell.authority.ca(), "--cert", &cert, "--key", &key];
+        cli(cell.port, &tls, &["PING"]).await
+    };
+    cell.proxy.signal(Signal::HUP);
+    cell.proxy
+        .says("the TLS port's certificates were read again", "panicked")
+        .await;
+    assert_eq!(ping("good").await, "PONG");
+    for (name, cause) in [("old", "X.509 version 1"), ("large", "P-521 key")] {
+        assert_ne!(ping(name).await, "PONG");
+        cell.proxy.says(cause, "panicked").await;
+        // The proxy's own certificate gets the same explanation.
+        let identity = Identity {
+            cert: dir.join(format!("{name}.crt")),
+            key: dir.join(format!("{name}.key")),
+        };
+        let files = ServerFiles {
+            identity,
+            client_ca: None,
+        };
+        let error = TlsServer::new(Arc::clone(Env::real().files()), files)
+            .err()
+            .expect("it is refused");
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+
+    let revoke = r"touch index; printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\n' > own.cnf
+        ca='openssl ca -config own.cnf -cert own.crt -keyfile own.key'
+        $ca -revoke good.crt; $ca -gencrl -crldays 1 >> first.ca";
+    bash(dir, revoke).await;
+    eventually("the revoked client is refused", SOON, || async {
+        match ping("good").await {
+            pong if pong == "PONG" => Err(pong),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    cell.proxy.says("lists it as revoked", "panicked").await;
+    assert_eq!(cell.cli(&["PING"]).await, "PONG");
 }

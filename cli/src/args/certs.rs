@@ -24,6 +24,9 @@ pub(crate) struct Certs {
     /// Limit the certificates of --cell, --reader and --admin to these journals [default: all journals].
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = JournalName::parse, conflicts_with = "node")]
     pub(crate) journals: Vec<JournalName>,
+    /// Revoke the certificate in this file, before any new certificate is signed (can be repeated).
+    #[arg(long, value_name = "FILE")]
+    pub(crate) revoke: Vec<PathBuf>,
     /// For how many days.
     #[arg(long, value_name = "N", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=7300))]
     pub(crate) days: u32,

@@ -118,7 +118,7 @@ impl Alarms {
 impl Route {
     fn webhook(file: &Path) -> Result<Route, String> {
         let text = std::fs::read_to_string(file).map_err(|error| format!("read the file: {error}"))?;
-        let url = Url::parse(text.trim())
+        let url = Url::parse(text.trim_start_matches('\u{feff}').trim())
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .ok_or("the file must hold an http or https URL")?;

@@ -6,7 +6,7 @@ use crate::config::Config;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Listener, Listeners, Prepare, Prepared};
-use redoubt_security::{PortRoles, Role};
+use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
 use std::io;
 
@@ -36,7 +36,7 @@ pub async fn listen(
         all.push(
             match prepare(
                 config.proxy_protocol,
-                tls.map(|tls| (tls.clone(), roles)),
+                tls.map(|tls| (tls.clone(), roles, PacedLog::new(env))),
                 config.journal.clone(),
             ) {
                 Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
@@ -57,7 +57,11 @@ pub async fn listen(
 }
 
 /// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
-fn prepare(header: bool, tls: Option<(TlsServer, PortRoles)>, journal: JournalName) -> Option<Prepare> {
+fn prepare(
+    header: bool,
+    tls: Option<(TlsServer, PortRoles, PacedLog)>,
+    journal: JournalName,
+) -> Option<Prepare> {
     if !header && tls.is_none() {
         return None;
     }
@@ -68,10 +72,13 @@ fn prepare(header: bool, tls: Option<(TlsServer, PortRoles)>, journal: JournalNa
                 peer = client.to_string();
             }
             let conn = match tls {
-                Some((tls, roles)) => {
-                    let (conn, shown) = tls.accept_known(conn).await?;
+                Some((tls, roles, log)) => {
+                    let refused = |error: &_| log.refused_handshake(&peer, error);
+                    let (conn, shown) = tls.accept_known(conn).await.inspect_err(refused)?;
                     // A client of this port can write.
-                    roles.check(shown.as_deref(), Role::Writer, journal.as_str())?;
+                    roles
+                        .check(shown.as_deref(), Role::Writer, journal.as_str())
+                        .inspect_err(refused)?;
                     conn
                 }
                 None => conn,

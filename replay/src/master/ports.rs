@@ -6,7 +6,7 @@ use redoubt_env::Env;
 use redoubt_env::net::tls::{ServerFiles, TlsServer};
 use redoubt_env::net::{Listener, Prepare, Prepared, host_of, is_loopback};
 use redoubt_security::limits::{LOBBY_MAX, Limited, Lobby, PortOptions, Protocol};
-use redoubt_security::{PortRoles, Role};
+use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
 use std::sync::Arc;
 
@@ -29,18 +29,22 @@ pub(super) async fn listen_with_tls(
     ports: &PortOptions,
 ) -> Result<Box<dyn Listener>, Error> {
     let server = TlsServer::new(Arc::clone(env.files()), files).map_err(Error::Tls)?;
-    let reloaded = server.clone();
     ports
         .reloads
-        .add("the TLS port's certificates", move || reloaded.read_again());
+        .add_certificates("the TLS port's certificates", server.certificates());
+    let log = PacedLog::new(env);
     let lobby = Lobby::new(env, LOBBY_MAX);
     let prepare: Prepare = Box::new(move |conn, peer| {
         let (ticket, mut eviction) = lobby.enter(&peer);
         let (accepting, roles, journal) = (server.accept_known(conn), roles.clone(), journal.clone());
+        let log = log.clone();
         Box::pin(async move {
             let _ticket = ticket;
-            let (conn, shown) = eviction.race(accepting).await??;
-            roles.check(shown.as_deref(), Role::Reader, journal.as_str())?;
+            let refused = |error: &_| log.refused_handshake(&peer, error);
+            let (conn, shown) = eviction.race(accepting).await?.inspect_err(refused)?;
+            roles
+                .check(shown.as_deref(), Role::Reader, journal.as_str())
+                .inspect_err(refused)?;
             Ok((conn, peer))
         })
     });

@@ -162,8 +162,7 @@ impl Endpoint {
             )),
             Some(files) if self.tls => {
                 let net = TlsNet::new(Arc::clone(env.net()), Arc::clone(env.files()), files, None)?;
-                let reloaded = net.clone();
-                reloads.add("the target's certificates", move || reloaded.read_again());
+                reloads.add_certificates("the target's certificates", net.certificates());
                 Ok(Arc::new(net))
             }
             _ => Ok(Arc::clone(env.net())),

@@ -20,6 +20,8 @@ awk -F '|' '
 ' "$PAGE" | sort >listed
 # This one exists only while a replica differs.
 sed -i /^redoubt_replay_replica_differs$/d listed
+# This one exists only with TLS. The test of SIGHUP reads it from every service.
+sed -i /^certificate_expiry_timestamp_seconds$/d listed
 
 all_are_listed() {
     curl -fsS http://127.0.0.1:910{1..6}/metrics | grep -o '^redoubt_[a-z_]*' | grep -v fold | sort -u | diff listed -

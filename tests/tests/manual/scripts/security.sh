@@ -44,3 +44,12 @@ presented() {
 }
 eventually is "$renewed" presented
 eventually status_has 'all(.nodes[]; .error == null)'
+
+# The nodes refuse the revoked certificate, and accept its successor.
+cp -r certs/admin revoked
+run '--revoke'
+for node in 1 2 3; do
+    install_certificate "journal-$node" "certs/node-10.0.0.$((node + 2))"
+done
+eventually refused redoubt tail --journal orders --cluster-cert revoked/cert.pem --cluster-key revoked/key.pem
+eventually status_has 'all(.nodes[]; .error == null)'

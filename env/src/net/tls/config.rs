@@ -1,0 +1,183 @@
+//! Builds the settings of a TLS server or client from its files, and checks a peer's certificate against them.
+
+use super::explain::unsupported;
+use super::pem::{Contents, Expiry, PemFile, Revoked};
+use super::stream::Peer;
+use std::io;
+use std::sync::Arc;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
+use tokio_rustls::rustls::crypto::ring::default_provider;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    ServerConfig, SignatureScheme,
+};
+
+/// One version of the files, ready for use.
+pub(super) struct Loaded<C> {
+    pub(super) config: Arc<C>,
+    pub(super) expiries: Vec<Expiry>,
+    trust: Trust,
+}
+
+enum Trust {
+    /// A server that asks for no certificate.
+    Everybody,
+    Clients(Arc<ClientVerifier>),
+    Servers(Arc<WebPkiServerVerifier>, Revoked),
+}
+
+impl<C> Loaded<C> {
+    /// Checks the peer of an established connection.
+    ///
+    /// A client's certificate must be valid now. A server's must have been valid at the handshake: a server renews its certificate
+    /// without a word to its clients, and the old certificate's expiry must not cut the proxy from its server.
+    pub(super) fn check(&self, peer: &Peer) -> Result<(), Error> {
+        let (leaf, rest) = peer.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        match (&self.trust, &peer.server_name) {
+            (Trust::Everybody, _) => Ok(()),
+            (Trust::Clients(verifier), _) => {
+                verifier.verify_client_cert(leaf, rest, UnixTime::now()).map(drop)
+            }
+            (Trust::Servers(verifier, revoked), name) => {
+                let name = name.as_ref().ok_or(Error::UnsupportedNameType)?;
+                verifier.verify_server_cert(leaf, rest, name, &[], peer.since)?;
+                refuse_revoked(revoked, &peer.chain)
+            }
+        }
+    }
+
+    /// The part of [`Loaded::check`] that a full handshake has not done.
+    pub(super) fn check_after_full_handshake(&self, peer: &Peer) -> Result<(), Error> {
+        match &self.trust {
+            Trust::Servers(_, revoked) => refuse_revoked(revoked, &peer.chain),
+            Trust::Everybody | Trust::Clients(_) => Ok(()),
+        }
+    }
+}
+
+pub(super) fn server(files: &Contents) -> io::Result<Loaded<ServerConfig>> {
+    let provider = Arc::new(default_provider());
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    let (builder, trust) = match &files.ca {
+        None => (builder.with_no_client_auth(), Trust::Everybody),
+        Some(ca) => {
+            let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(ca.roots()?), provider).build();
+            let verifier = Arc::new(ClientVerifier {
+                chains: chains.map_err(|error| ca.error(error))?,
+                revoked: ca.revoked()?,
+            });
+            (
+                builder.with_client_cert_verifier(verifier.clone()),
+                Trust::Clients(verifier),
+            )
+        }
+    };
+    let identity = files.identity.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
+    Ok(Loaded {
+        config: with_identity(identity, |chain, key| builder.with_single_cert(chain, key))?,
+        expiries: files.expiries(),
+        trust,
+    })
+}
+
+pub(super) fn client(files: &Contents) -> io::Result<Loaded<ClientConfig>> {
+    let provider = Arc::new(default_provider());
+    let ca = files.ca.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(ca.roots()?), Arc::clone(&provider))
+        .build()
+        .map_err(|error| ca.error(error))?;
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_webpki_verifier(Arc::clone(&verifier));
+    let config = match &files.identity {
+        None => Arc::new(builder.with_no_client_auth()),
+        Some(identity) => with_identity(identity, |chain, key| builder.with_client_auth_cert(chain, key))?,
+    };
+    Ok(Loaded {
+        config,
+        expiries: files.expiries(),
+        trust: Trust::Servers(verifier, ca.revoked()?),
+    })
+}
+
+fn with_identity<C>(
+    (cert, key): &(PemFile, PemFile),
+    finish: impl FnOnce(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) -> Result<C, Error>,
+) -> io::Result<Arc<C>> {
+    let (key, chain) = (key.key()?, cert.certificates()?);
+    let cause = chain.first().and_then(unsupported);
+    let config =
+        finish(chain, key).map_err(|error| cert.error(cause.unwrap_or_else(|| error.to_string())))?;
+    Ok(Arc::new(config))
+}
+
+fn refuse_revoked<'a, 'der: 'a>(
+    revoked: &Revoked,
+    chain: impl IntoIterator<Item = &'a CertificateDer<'der>>,
+) -> Result<(), Error> {
+    match chain.into_iter().any(|certificate| revoked.contains(certificate)) {
+        true => Err(CertificateError::Revoked.into()),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a revoked client during the handshake, so that the client learns the reason.
+#[derive(Debug)]
+struct ClientVerifier {
+    chains: Arc<dyn ClientCertVerifier>,
+    revoked: Revoked,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        if let Some(cause) = unsupported(leaf) {
+            return Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(cause)))).into());
+        }
+        let verified = self.chains.verify_client_cert(leaf, rest, now)?;
+        refuse_revoked(&self.revoked, [leaf].into_iter().chain(rest))?;
+        Ok(verified)
+    }
+
+    /// Also invites P-521 certificates, to refuse them by name. Otherwise such a client would send no certificate.
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let mut schemes = self.chains.supported_verify_schemes();
+        schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
+        schemes
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chains.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains
+            .verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains
+            .verify_tls13_signature(message, certificate, signature)
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads and parses the PEM files of one TLS server or client.
+
+use super::Identity;
+use crate::files::{Files, read_small};
+use redoubt_types::limits::PEM_BYTES_MAX;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::pki_types::pem::{Error, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
+
+/// When a loaded certificate expires.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Expiry {
+    /// The file that holds the certificate.
+    pub file: PathBuf,
+    /// The certificate's subject.
+    pub subject: String,
+    /// The certificate's serial number, in hexadecimal.
+    pub serial: String,
+    /// Whether the program trusts the certificate as a CA. Otherwise the program shows it to its peers.
+    pub is_ca: bool,
+    /// The last second at which the certificate is valid, since 1970.
+    pub unix_seconds: u64,
+}
+
+/// The content of all files, read at one time.
+#[derive(PartialEq, Eq)]
+pub(super) struct Contents {
+    /// The certificate chain and its key.
+    pub(super) identity: Option<(PemFile, PemFile)>,
+    pub(super) ca: Option<PemFile>,
+}
+
+impl Contents {
+    pub(super) fn read(
+        files: &dyn Files,
+        identity: Option<&Identity>,
+        ca: Option<&Path>,
+    ) -> io::Result<Self> {
+        let read = |path: &Path| PemFile::read(files, path);
+        let identity = match identity {
+            Some(own) => Some((read(&own.cert)?, read(&own.key)?)),
+            None => None,
+        };
+        let ca = ca.map(read).transpose()?;
+        Ok(Contents { identity, ca })
+    }
+
+    pub(super) fn expiries(&self) -> Vec<Expiry> {
+        let own = self.identity.iter().flat_map(|(cert, _)| cert.expiries(false));
+        own.chain(self.ca.iter().flat_map(|ca| ca.expiries(true)))
+            .collect()
+    }
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct PemFile {
+    path: PathBuf,
+    text: Vec<u8>,
+}
+
+impl PemFile {
+    fn read(files: &dyn Files, path: &Path) -> io::Result<Self> {
+        let text = read_small(files, path, PEM_BYTES_MAX).map_err(|error| in_file(path, error))?;
+        // The library skips a block that does not begin its line. That happens after a byte order mark, and when a user appends a
+        // revocation list to a file that lacks its last line break.
+        let text = String::from_utf8_lossy(&text)
+            .replace('\u{feff}', "")
+            .replace("----------BEGIN ", "-----\n-----BEGIN ");
+        Ok(PemFile {
+            path: path.to_owned(),
+            text: text.into_bytes(),
+        })
+    }
+
+    pub(super) fn key(&self) -> io::Result<PrivateKeyDer<'static>> {
+        PrivateKeyDer::from_pem_slice(&self.text).map_err(|error| self.malformed(&error))
+    }
+
+    /// Returns at least one certificate.
+    pub(super) fn certificates(&self) -> io::Result<Vec<CertificateDer<'static>>> {
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.text).collect();
+        match all.map_err(|error| self.malformed(&error))? {
+            none if none.is_empty() => Err(self.error("there is no certificate in it")),
+            all => Ok(all),
+        }
+    }
+
+    /// The CAs in the file, without an intermediate CA that the file also revokes.
+    pub(super) fn roots(&self) -> io::Result<RootCertStore> {
+        let (mut roots, revoked) = (RootCertStore::empty(), self.revoked()?);
+        for certificate in self.certificates()? {
+            if !revoked.contains(&certificate) {
+                roots.add(certificate).map_err(|error| self.error(error))?;
+            }
+        }
+        Ok(roots)
+    }
+
+    /// The entries of all revocation lists in a CA file. A list's signature does not matter, because the file itself is trusted.
+    pub(super) fn revoked(&self) -> io::Result<Revoked> {
+        let mut revoked = BTreeSet::new();
+        for der in CertificateRevocationListDer::pem_slice_iter(&self.text) {
+            let der = der.map_err(|error| self.malformed(&error))?;
+            let (_, list) = CertificateRevocationList::from_der(&der)
+                .map_err(|error| self.error(format!("a revocation list is invalid: {error}")))?;
+            let entries = list.iter_revoked_certificates();
+            revoked
+                .extend(entries.map(|entry| (list.issuer().as_raw().to_vec(), entry.serial().to_bytes_be())));
+        }
+        Ok(Revoked(revoked))
+    }
+
+    fn expiries(&self, is_ca: bool) -> Vec<Expiry> {
+        let expiry = |der: &CertificateDer<'_>| {
+            let certificate = parse(der)?;
+            Some(Expiry {
+                file: self.path.clone(),
+                subject: certificate.subject().to_string(),
+                serial: certificate.serial.to_str_radix(16),
+                is_ca,
+                unix_seconds: valid_until(&certificate),
+            })
+        };
+        self.certificates()
+            .unwrap_or_default()
+            .iter()
+            .filter_map(expiry)
+            .collect()
+    }
+
+    pub(super) fn error(&self, error: impl ToString) -> io::Error {
+        in_file(&self.path, error)
+    }
+
+    /// The library quotes a bad line, which is the whole key if the file has lost its line breaks.
+    fn malformed(&self, error: &Error) -> io::Error {
+        match error {
+            Error::MissingSectionEnd { .. } => self.error("missing section end marker"),
+            Error::IllegalSectionStart { .. } => self.error("illegal section start"),
+            other => self.error(other),
+        }
+    }
+}
+
+/// Revoked certificates, each as its issuer's name and its serial number.
+#[derive(Debug)]
+pub(super) struct Revoked(BTreeSet<(Vec<u8>, Vec<u8>)>);
+
+impl Revoked {
+    /// While any certificate is revoked, a certificate that can't be parsed counts as revoked too.
+    pub(super) fn contains(&self, der: &CertificateDer<'_>) -> bool {
+        let is_listed = |certificate: X509Certificate<'_>| {
+            let issuer = certificate.issuer().as_raw().to_vec();
+            self.0.contains(&(issuer, certificate.serial.to_bytes_be()))
+        };
+        !self.0.is_empty() && parse(der).is_none_or(is_listed)
+    }
+}
+
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    Some(X509Certificate::from_der(der).ok()?.1)
+}
+
+/// In seconds since 1970.
+pub(super) fn valid_until(certificate: &X509Certificate<'_>) -> u64 {
+    certificate
+        .validity()
+        .not_after
+        .timestamp()
+        .try_into()
+        .unwrap_or(0)
+}
+
+fn in_file(path: &Path, error: impl ToString) -> io::Error {
+    io::Error::other(format!("{}: {}", path.display(), error.to_string()))
+}

@@ -1,0 +1,210 @@
+//! Follows the changes of a TLS server's or client's files, and closes the connections that are no longer trusted.
+//!
+//! The files take effect together or not at all, so a half-written certificate changes nothing. Only a revocation does not wait for
+//! the other files.
+
+use super::config::Loaded;
+use super::explain::describe;
+use super::pem::Contents;
+use super::stream::Peer;
+use super::{Certificates, Expiry, Identity};
+use crate::files::Files;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::Duration;
+use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::rustls::{CommonState, HandshakeKind};
+
+const READ_EVERY: Duration = Duration::from_secs(2);
+/// A change counts once the files have stayed the same for this long. A CA file that is half copied can be valid, and would close
+/// the connections of the CAs in its other half.
+const SETTLE: Duration = Duration::from_millis(250);
+
+type Build<C> = fn(&Contents) -> io::Result<Loaded<C>>;
+
+/// The files of one TLS server or client, and its open connections. `C` is the library's type for its settings.
+pub(super) struct Credentials<C> {
+    files: Arc<dyn Files>,
+    identity: Option<Identity>,
+    ca: Option<PathBuf>,
+    build: Build<C>,
+    /// The source of `loaded`. A reload holds this lock while it waits for the disk, so a handshake never takes it.
+    contents: Mutex<Contents>,
+    loaded: Mutex<Arc<Loaded<C>>>,
+    peers: Mutex<Vec<Weak<Peer>>>,
+}
+
+impl<C: Send + Sync + 'static> Credentials<C> {
+    /// Loads the files. A thread then reads them again until the result is dropped. A task would not do, because a disk can hang.
+    pub(super) fn follow(
+        files: Arc<dyn Files>,
+        identity: Option<Identity>,
+        ca: Option<PathBuf>,
+        build: Build<C>,
+    ) -> io::Result<Arc<Self>> {
+        let contents = Contents::read(&*files, identity.as_ref(), ca.as_deref())?;
+        let credentials = Arc::new(Credentials {
+            loaded: Mutex::new(Arc::new(build(&contents)?)),
+            contents: Mutex::new(contents),
+            peers: Mutex::default(),
+            files,
+            identity,
+            ca,
+            build,
+        });
+        let followed = Arc::downgrade(&credentials);
+        let thread = thread::Builder::new().name("certificates".to_owned());
+        thread.spawn(move || Self::read_on_a_timer(&followed))?;
+        Ok(credentials)
+    }
+
+    fn read_on_a_timer(followed: &Weak<Self>) {
+        let mut logged = None;
+        loop {
+            thread::sleep(READ_EVERY);
+            let Some(credentials) = followed.upgrade() else {
+                return;
+            };
+            let error = credentials
+                .load_settled_change()
+                .err()
+                .map(|error| error.to_string());
+            if error.is_some() && error != logged {
+                tracing::error!(
+                    error,
+                    "certificates can't be read again; what was read before is used on"
+                );
+            }
+            logged = error;
+            let now = UnixTime::now();
+            credentials.close_untrusted(|peer| peer.is_expired_client(now));
+        }
+    }
+
+    fn read(&self) -> io::Result<Contents> {
+        Contents::read(&*self.files, self.identity.as_ref(), self.ca.as_deref())
+    }
+
+    fn load_settled_change(&self) -> io::Result<()> {
+        let mut contents = lock(&self.contents);
+        let first = self.read();
+        if first.as_ref().is_ok_and(|first| *first == *contents) {
+            return Ok(());
+        }
+        thread::sleep(SETTLE);
+        match self.read() {
+            Ok(second) if !first.is_ok_and(|first| first == second) => Ok(()),
+            second => self.load_all_or_revocations(&mut contents, second),
+        }
+    }
+
+    fn load_all_or_revocations(&self, contents: &mut Contents, new: io::Result<Contents>) -> io::Result<()> {
+        let loaded = new.and_then(|new| self.load(contents, new));
+        if loaded.is_err() {
+            // The caller reports the first error.
+            let _also_invalid = self.load_revocations(contents);
+        }
+        loaded
+    }
+
+    /// Loads the CA file alone, if it has the same CAs as before.
+    fn load_revocations(&self, contents: &mut Contents) -> io::Result<()> {
+        let mut new = Contents::read(&*self.files, None, self.ca.as_deref())?;
+        new.identity.clone_from(&contents.identity);
+        match (&contents.ca, &new.ca) {
+            (Some(old), Some(ca)) if old.certificates()? == ca.certificates()? => self.load(contents, new),
+            _ => Ok(()),
+        }
+    }
+
+    fn load(&self, contents: &mut Contents, new: Contents) -> io::Result<()> {
+        if *contents == new {
+            return Ok(());
+        }
+        let loaded = Arc::new((self.build)(&new)?);
+        *lock(&self.loaded) = loaded;
+        let has_new_ca = contents.ca != new.ca;
+        *contents = new;
+        self.close_untrusted(|_| has_new_ca);
+        Ok(())
+    }
+
+    /// Checks the peers that `is_due` selects, and closes the connections of those that fail.
+    fn close_untrusted(&self, is_due: impl Fn(&Peer) -> bool) {
+        let open: Vec<_> = lock(&self.peers).iter().filter_map(Weak::upgrade).collect();
+        let loaded = self.loaded();
+        let (mut closed, mut example) = (0, None);
+        for peer in open.iter().filter(|peer| !peer.is_closed() && is_due(peer)) {
+            if let Err(error) = loaded.check(peer) {
+                let reason = describe(&error);
+                example.get_or_insert_with(|| (peer.subject(), reason.clone()));
+                peer.close(reason);
+                closed += 1;
+            }
+        }
+        if let Some((subject, reason)) = example {
+            tracing::warn!(
+                closed,
+                ?subject,
+                reason,
+                "closed the connections whose certificate is no longer trusted"
+            );
+        }
+    }
+
+    pub(super) fn loaded(&self) -> Arc<Loaded<C>> {
+        Arc::clone(&lock(&self.loaded))
+    }
+
+    /// Checks and registers the peer of a handshake that began with the settings `used`. Returns `None` if it has no certificate.
+    pub(super) fn admit(
+        &self,
+        used: &Arc<Loaded<C>>,
+        session: &CommonState,
+        server_name: Option<ServerName<'static>>,
+    ) -> io::Result<Option<Arc<Peer>>> {
+        let Some(chain) = session.peer_certificates() else {
+            return Ok(None);
+        };
+        let peer = Arc::new(Peer::new(chain, server_name));
+        // Register first, then fetch the settings. In the other order, a reload between the two steps would miss this peer.
+        self.register(&peer);
+        let loaded = self.loaded();
+        // The library verifies no certificate when it resumes a session.
+        let is_verified =
+            Arc::ptr_eq(used, &loaded) && session.handshake_kind() != Some(HandshakeKind::Resumed);
+        let checked = match is_verified {
+            true => loaded.check_after_full_handshake(&peer),
+            false => loaded.check(&peer),
+        };
+        checked.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, describe(&error)))?;
+        Ok(Some(peer))
+    }
+
+    fn register(&self, peer: &Arc<Peer>) {
+        let mut peers = lock(&self.peers);
+        if peers.len() == peers.capacity() {
+            peers.retain(|peer| peer.strong_count() > 0);
+            let open = peers.len();
+            peers.reserve(open);
+        }
+        peers.push(Arc::downgrade(peer));
+    }
+}
+
+impl<C: Send + Sync + 'static> Certificates for Credentials<C> {
+    fn read_again(&self) -> io::Result<()> {
+        let mut contents = lock(&self.contents);
+        self.load_all_or_revocations(&mut contents, self.read())
+    }
+
+    fn expiries(&self) -> Vec<Expiry> {
+        self.loaded().expiries.clone()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,162 @@
+//! An established TLS connection, which another thread can close when its peer is no longer trusted.
+
+use super::explain::explain;
+use super::pem::{parse, valid_until};
+use futures_util::task::AtomicWaker;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+
+/// The other side of a connection, and the certificates that it has shown.
+pub(super) struct Peer {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    /// `None` if the peer is a client.
+    pub(super) server_name: Option<ServerName<'static>>,
+    /// The time of the handshake.
+    pub(super) since: UnixTime,
+    /// The first expiry in the chain. It is parsed on demand, so a short connection does not pay for it.
+    valid_until: OnceLock<u64>,
+    /// Why the connection is closed.
+    closed: OnceLock<String>,
+    /// The tasks that wait to read and to write, by [`Direction`].
+    waiting: [AtomicWaker; 2],
+}
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Read,
+    Write,
+}
+
+impl Peer {
+    pub(super) fn new(chain: &[CertificateDer<'static>], server_name: Option<ServerName<'static>>) -> Self {
+        Peer {
+            chain: chain.to_vec(),
+            server_name,
+            since: UnixTime::now(),
+            valid_until: OnceLock::new(),
+            closed: OnceLock::new(),
+            waiting: Default::default(),
+        }
+    }
+
+    pub(super) fn is_expired_client(&self, now: UnixTime) -> bool {
+        let first_expiry = || {
+            let expiries = self
+                .chain
+                .iter()
+                .filter_map(parse)
+                .map(|certificate| valid_until(&certificate));
+            expiries.min().unwrap_or(0)
+        };
+        self.server_name.is_none() && now.as_secs() > *self.valid_until.get_or_init(first_expiry)
+    }
+
+    pub(super) fn subject(&self) -> String {
+        let leaf = self.chain.first().and_then(parse);
+        leaf.map(|leaf| leaf.subject().to_string()).unwrap_or_default()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.get().is_some()
+    }
+
+    /// Makes every read and write of the connection fail from now on.
+    pub(super) fn close(&self, reason: String) {
+        self.closed.get_or_init(|| reason);
+        self.waiting.iter().for_each(AtomicWaker::wake);
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        match self.closed.get() {
+            Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.clone())),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Reports a write as done only once the operating system has all of it, as a plain socket does. After a pending write, the caller
+/// must pass the same bytes again. It may add more behind them.
+pub(super) struct Stream<S> {
+    inner: S,
+    /// `None` for a client without a certificate.
+    peer: Option<Arc<Peer>>,
+    /// How many bytes of a pending write the TLS session holds already.
+    taken: usize,
+}
+
+impl<S: Unpin> Stream<S> {
+    pub(super) fn new(inner: S, peer: Option<Arc<Peer>>) -> Self {
+        Stream {
+            inner,
+            peer,
+            taken: 0,
+        }
+    }
+
+    /// Runs `poll` unless the connection is closed. A close also wakes a task that waits here.
+    fn while_open<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        direction: Direction,
+        poll: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let Some(peer) = &self.peer else {
+            return poll(Pin::new(&mut self.inner), cx);
+        };
+        peer.check_open()?;
+        let polled = poll(Pin::new(&mut self.inner), cx).map_err(explain);
+        if polled.is_pending() {
+            peer.waiting[direction as usize].register(cx.waker());
+            // A close between the first check and the registration has woken nobody.
+            peer.check_open()?;
+        }
+        polled
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.while_open(cx, Direction::Read, |inner, cx| inner.poll_read(cx, buf))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.taken == 0 {
+            self.taken = ready!(self.while_open(cx, Direction::Write, |inner, cx| {
+                inner.poll_write_vectored(cx, bufs)
+            }))?;
+        }
+        ready!(self.as_mut().poll_flush(cx))?;
+        let given = bufs.iter().map(|buf| buf.len()).sum();
+        Poll::Ready(Ok(std::mem::take(&mut self.taken).min(given)))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.while_open(cx, Direction::Write, AsyncWrite::poll_flush)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.while_open(cx, Direction::Write, AsyncWrite::poll_shutdown)
+    }
+}

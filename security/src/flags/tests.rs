@@ -1,0 +1,236 @@
+//! Connections between two programs, while their certificates change.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the tests write real files, and TLS reads the real clock"
+)]
+
+use super::*;
+use crate::{Authority, Pem, Subject};
+use redoubt_env::net::{Conn, Net};
+use std::fs;
+use std::time::Duration;
+use time::OffsetDateTime;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A CA, and the directory of the files that it signs.
+struct Ca {
+    own: Pem,
+    dir: tempfile::TempDir,
+}
+
+fn now() -> OffsetDateTime {
+    std::time::SystemTime::now().into()
+}
+
+impl Ca {
+    fn new(name: &str) -> Ca {
+        Ca {
+            own: Authority::create(name, now()).unwrap(),
+            dir: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    /// A certificate that is valid for a day from `signed_at`.
+    fn sign(&self, name: &str, signed_at: OffsetDateTime) -> ClusterTls {
+        let subject = Subject {
+            name: name.to_owned(),
+            role: Role::Node,
+            hosts: vec!["127.0.0.1".to_owned()],
+            days: 1,
+        };
+        let signed = Authority::open(&self.own)
+            .unwrap()
+            .sign(&subject, signed_at)
+            .unwrap();
+        let write = |kind: &str, text: &str| {
+            let path = self.dir.path().join(format!("{name}.{kind}"));
+            fs::write(&path, text).unwrap();
+            Some(path)
+        };
+        ClusterTls {
+            cluster_ca: write("ca", &self.own.cert),
+            cluster_cert: write("cert", &signed.cert),
+            cluster_key: write("key", &signed.key),
+        }
+    }
+
+    fn revoke(&self, tls: &ClusterTls) -> io::Result<String> {
+        let pem = fs::read(tls.cluster_cert.as_ref().unwrap()).unwrap();
+        Authority::open(&self.own).unwrap().revoke(&pem, now())
+    }
+}
+
+fn write_ca(tls: &ClusterTls, parts: &[&str]) {
+    fs::write(tls.cluster_ca.as_ref().unwrap(), parts.concat()).unwrap();
+}
+
+fn server(tls: &ClusterTls) -> TlsServer {
+    tls.of_node(&Env::real()).unwrap().unwrap()
+}
+
+fn client(tls: &ClusterTls) -> TlsNet {
+    tls.net(&Env::real()).unwrap().unwrap().awaiting_greeting()
+}
+
+/// Both ends of a connection.
+struct Pair {
+    accepted: Box<dyn Conn>,
+    connected: Box<dyn Conn>,
+}
+
+/// Returns the server's error and the client's. The server greets, so the client also receives its session tickets.
+async fn connect(server: &TlsServer, client: &TlsNet) -> Result<Pair, [String; 2]> {
+    let mut listener = client.listen("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr();
+    let accept = async {
+        let mut conn = server.accept(listener.accept().await?.0).await?;
+        conn.write_u8(0).await.map(|()| conn)
+    };
+    match tokio::join!(accept, client.connect(&address)) {
+        (Ok(accepted), Ok(mut connected)) => {
+            connected.read_u8().await.unwrap();
+            Ok(Pair { accepted, connected })
+        }
+        (a, b) => Err([a, b].map(|end| end.err().map(|error| error.to_string()).unwrap_or_default())),
+    }
+}
+
+impl Pair {
+    async fn works(&mut self) -> bool {
+        self.connected.write_u8(7).await.is_ok() && self.accepted.read_u8().await.is_ok_and(|byte| byte == 7)
+    }
+}
+
+/// Waits in a read until `conn` is closed, and returns the reason.
+async fn closed(conn: &mut Box<dyn Conn>) -> String {
+    let read = tokio::time::timeout(Duration::from_secs(30), conn.read_u8()).await;
+    read.expect("the connection is closed").unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn a_replaced_ca_closes_its_idle_connections_and_no_others() {
+    let (old, new) = (Ca::new("old"), Ca::new("new"));
+    let node = new.sign("node", now());
+    let [former, present] = [&old, &new].map(|ca| ca.sign("admin", now()));
+    write_ca(&node, &["\u{feff}", &old.own.cert, &new.own.cert]);
+    write_ca(&former, &[&new.own.cert]);
+    let (server, former, present) = (server(&node), client(&former), client(&present));
+    let mut ends = connect(&server, &former).await.unwrap();
+    let mut stays = connect(&server, &present).await.unwrap();
+
+    write_ca(&node, &[&new.own.cert]);
+    assert!(closed(&mut ends.accepted).await.contains("UnknownIssuer"));
+    assert!(ends.accepted.write_u8(0).await.is_err());
+    assert!(connect(&server, &former).await.is_err());
+    assert!(stays.works().await);
+}
+
+#[tokio::test]
+async fn every_revocation_list_in_a_ca_file_counts_for_clients_and_for_servers() {
+    let ca = Ca::new("ca");
+    let [node, ann, bob, eve] = ["node", "ann", "bob", "eve"].map(|name| ca.sign(name, now()));
+    let (server, clients) = (server(&node), [&ann, &bob, &eve].map(client));
+    let mut pairs = Vec::new();
+    for client in &clients {
+        pairs.push(connect(&server, client).await.unwrap());
+    }
+
+    // Neither a missing line break, a byte order mark nor a broken key hides a list.
+    let [of_bob, of_eve] = [&bob, &eve].map(|tls| ca.revoke(tls).unwrap());
+    write_ca(&node, &[ca.own.cert.trim_end(), &of_bob, "\u{feff}", &of_eve]);
+    fs::remove_file(node.cluster_key.as_ref().unwrap()).unwrap();
+    assert!(server.read_again().is_err());
+    for (pair, client) in pairs.iter_mut().zip(&clients).skip(1) {
+        assert!(closed(&mut pair.accepted).await.contains("revoked"));
+        let errors = connect(&server, client).await.err().unwrap();
+        assert!(
+            errors.iter().all(|error| error.contains("as revoked")),
+            "{errors:?}"
+        );
+    }
+    assert!(pairs[0].works().await);
+
+    write_ca(&ann, &[&ca.own.cert, &ca.revoke(&node).unwrap()]);
+    clients[0].read_again().unwrap();
+    assert!(closed(&mut pairs[0].connected).await.contains("revoked"));
+    let [_, error] = connect(&server, &clients[0]).await.err().unwrap();
+    assert!(error.contains("as revoked"), "{error}");
+
+    let foreign = Ca::new("other").revoke(&ann).unwrap_err();
+    assert!(foreign.to_string().contains("another CA"), "{foreign}");
+}
+
+#[tokio::test]
+async fn an_expired_client_loses_its_connection_and_resumes_no_session() {
+    let ca = Ca::new("ca");
+    let server = server(&ca.sign("node", now()));
+    let client = client(&ca.sign("admin", now() - DAY + Duration::from_secs(4)));
+    let mut pair = connect(&server, &client).await.unwrap();
+    assert!(closed(&mut pair.accepted).await.contains("certificate expired"));
+    let [error, _] = connect(&server, &client).await.err().unwrap();
+    assert!(error.contains("certificate expired"), "{error}");
+}
+
+#[tokio::test]
+async fn a_wrong_clock_is_explained_with_dates_on_both_sides() {
+    let ca = Ca::new("ca");
+    let date = |at: OffsetDateTime| format!("{}-{:02}-{:02}T", at.year(), u8::from(at.month()), at.day());
+    let (ahead, behind) = (now() + 9 * DAY, now() - 9 * DAY);
+    let valid_from = ahead - Duration::from_secs(3600);
+    for (signed_at, expected) in [
+        (
+            ahead,
+            format!("not valid yet: it is valid from {}", date(valid_from)),
+        ),
+        (
+            behind,
+            format!("expired: it was valid until {}", date(behind + DAY)),
+        ),
+    ] {
+        let (server, client) = (
+            server(&ca.sign("node", now())),
+            client(&ca.sign("admin", signed_at)),
+        );
+        let [of_server, of_client] = connect(&server, &client).await.err().unwrap();
+        assert!(
+            of_server.contains(&expected) && of_server.contains("clock shows 2"),
+            "{of_server}"
+        );
+        assert!(of_client.contains("correct the clocks"), "{of_client}");
+    }
+}
+
+#[tokio::test]
+async fn a_revoked_intermediate_ca_in_the_ca_file_vouches_for_nobody() {
+    let root = Ca::new("root");
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let root_key = rcgen::KeyPair::from_pem(&root.own.key).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&root.own.cert, root_key).unwrap();
+    let mut intermediate = Ca::new("unused");
+    intermediate.own = Pem {
+        cert: params.signed_by(&key, &issuer).unwrap().pem(),
+        key: key.serialize_pem(),
+    };
+    let (node, admin) = (root.sign("node", now()), intermediate.sign("admin", now()));
+    let both = [&*root.own.cert, &intermediate.own.cert].concat();
+    write_ca(&node, &[&both]);
+    write_ca(&admin, &[&both]);
+    let (server, client) = (server(&node), client(&admin));
+    let mut pair = connect(&server, &client).await.unwrap();
+
+    let authority = Authority::open(&root.own).unwrap();
+    assert!(authority.revoke(root.own.cert.as_bytes(), now()).is_err());
+    write_ca(
+        &node,
+        &[
+            &both,
+            &authority.revoke(intermediate.own.cert.as_bytes(), now()).unwrap(),
+        ],
+    );
+    server.read_again().unwrap();
+    assert!(closed(&mut pair.accepted).await.contains("UnknownIssuer"));
+}

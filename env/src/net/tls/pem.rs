@@ -42,11 +42,11 @@ impl Contents {
         ca: Option<&Path>,
     ) -> io::Result<Self> {
         let read = |path: &Path| PemFile::read(files, path);
+        let ca = ca.map(read).transpose()?;
         let identity = match identity {
             Some(own) => Some((read(&own.cert)?, read(&own.key)?)),
             None => None,
         };
-        let ca = ca.map(read).transpose()?;
         Ok(Contents { identity, ca })
     }
 

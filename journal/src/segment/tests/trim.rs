@@ -281,3 +281,45 @@ fn every_call_may_fail_once_and_what_is_not_trimmed_is_there() {
         }
     }
 }
+
+#[test]
+fn a_trim_during_a_scrub_is_no_corruption() {
+    let node = Node::new(1);
+    let (storage, all) = log(&node, 6);
+    let mut last = Some(all[storage.starts()[4] as usize - 1].id);
+    let checked = storage.check(&mut |_| {
+        if let Some(last) = last.take() {
+            assert!(trim(&storage, last, b"state").is_ok());
+            assert_eq!(storage.remove_trimmed(), 4);
+        }
+        true
+    });
+    assert_eq!((last, checked.rot, checked.unchecked), (None, vec![], vec![]));
+}
+
+#[test]
+fn a_trim_during_a_merge_of_merged_files_is_no_corruption() {
+    let mut node = Node::new(1);
+    node.options.merge_at_files = 2;
+    let (storage, all) = log(&node, 3);
+    node.merge_all(&storage);
+    let mut end = all.len() as u64;
+    while node.segment_bytes(5).is_none() {
+        fill(&storage, 9, end, end + 1, 900);
+        end += 1;
+    }
+    storage.idle();
+    let mut last = storage.log_id_at(storage.starts().last().unwrap() - 1);
+    let merging = storage.merge(&mut |_| {
+        assert!(
+            last.take()
+                .is_none_or(|last| trim(&storage, last, b"state").is_ok())
+        );
+        true
+    });
+    assert!(
+        matches!(&merging, Merging::NotNow(why) if why.contains("trimmed")),
+        "{merging:?}"
+    );
+    assert_eq!(*storage.rot().borrow(), None);
+}

@@ -99,6 +99,10 @@ impl From<Failure> for Stopped {
 }
 
 impl Stopped {
+    fn trimmed() -> Self {
+        Stopped::NotNow("what was to be merged was trimmed meanwhile".to_owned())
+    }
+
     fn ended() -> Self {
         Stopped::NotNow("the storage was closed".to_owned())
     }
@@ -205,6 +209,7 @@ impl Merge<'_> {
 
     fn stopped(&self, left: Left, number: u32) -> Stopped {
         match left {
+            _ if self.scrub.is_trimmed(number) => Stopped::trimmed(),
             Left::Rot(offset) => Stopped::Rot(Rot::at(&self.scrub.lies(number), number, offset)),
             Left::Io(e) => Stopped::NotNow(format!("segment {number} can't be read: {e}")),
             Left::Enough => Stopped::ended(),
@@ -241,10 +246,8 @@ impl Merge<'_> {
         self.core
             .held
             .change(|| {
-                if merged.range().0 < lock(&self.scrub.shared).first_segment {
-                    return Err(Stopped::NotNow(
-                        "what was to be merged was trimmed meanwhile".to_owned(),
-                    ));
+                if self.scrub.is_trimmed(merged.range().0) {
+                    return Err(Stopped::trimmed());
                 }
                 Ok(self.publish(merged, sources, path, fresh)?)
             })

@@ -94,6 +94,8 @@ impl Scrub {
             match walked {
                 Ok(()) => {}
                 Err(Left::Enough) => return,
+                // A trim during the scrub has removed the file.
+                Err(_) if self.is_trimmed(number) => {}
                 Err(Left::Rot(offset)) => checked.rot.push(Rot::at(&lies, number, offset)),
                 Err(Left::Io(e)) => {
                     let path = lies.path.display();
@@ -102,6 +104,11 @@ impl Scrub {
             }
         }
         self.tables(checked);
+    }
+
+    /// Whether the log now begins after editlog `number`. A fault of that editlog then is no corruption.
+    pub(crate) fn is_trimmed(&self, number: u32) -> bool {
+        number < lock(&self.shared).first_segment
     }
 
     /// The tables of the merged files.

@@ -41,7 +41,7 @@ struct Board {
     /// The epoch whose lease was found to be free, and when first.
     free: Option<(Epoch, BootTime)>,
     /// The newest epoch whose holder said that it had ended to serve, and when that was by its wall clock.
-    ended: Option<(Epoch, WallTime)>,
+    ended: Option<((Epoch, HolderId), WallTime)>,
 }
 
 impl Board {
@@ -156,15 +156,15 @@ impl Cells {
     }
 
     /// The holder of `epoch` had ended to serve `at` its wall clock.
-    pub(super) fn ends(&self, epoch: Epoch, at: WallTime) {
-        self.board().ended = Some((epoch, at));
+    pub(super) fn ends(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
+        self.board().ended = Some(((epoch, holder), at));
     }
 
     /// When the holder of `epoch` had, if it said so to this leader.
-    pub(super) fn ended(&self, epoch: Epoch) -> Option<WallTime> {
+    pub(super) fn ended(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
         self.board()
             .ended
-            .filter(|(of, _)| *of == epoch)
+            .filter(|(of, _)| *of == (epoch, holder))
             .map(|(_, at)| at)
     }
 
@@ -232,6 +232,15 @@ mod tests {
             released: true,
             renewed_wall: WallTime::default(),
         }
+    }
+
+    #[test]
+    fn only_the_holder_can_report_when_its_epoch_ended() {
+        let (cells, end) = (Cells::default(), WallTime::from_ms(5));
+        cells.ends(Epoch::FIRST, id(2), end);
+        assert_eq!(cells.ended(Epoch::FIRST, id(1)), None);
+        cells.ends(Epoch::FIRST, id(1), end);
+        assert_eq!(cells.ended(Epoch::FIRST, id(1)), Some(end));
     }
 
     #[test]

@@ -330,11 +330,12 @@ impl JournalService {
                 holder: holder("holder", r.holder)?,
             })
         });
-        if let Ok(Command::Release { epoch, .. }) = &command
+        if let Ok(Command::Release { epoch, holder }) = &command
             && r.ended_wall_ms > 0
         {
             // Before it is free: whoever takes it then is told.
-            self.cells.ends(*epoch, WallTime::from_ms(r.ended_wall_ms));
+            self.cells
+                .ends(*epoch, *holder, WallTime::from_ms(r.ended_wall_ms));
         }
         let refused = self.done(&r.cluster_id, &r.journal, command).await;
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))

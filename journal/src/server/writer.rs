@@ -83,7 +83,10 @@ impl JournalService {
 
     /// How long a writer may have served by its own wall clock after its newest renewal (H10): up to the end of its lease, if it did not say.
     fn served_on(&self, writer: &WriterState) -> Duration {
-        let ended = self.cells.ended(writer.epoch).filter(|_| writer.released);
+        let ended = self
+            .cells
+            .ended(writer.epoch, writer.holder)
+            .filter(|_| writer.released);
         // An earlier time than that of the renewal is another cell's clock, which was ahead.
         let on = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
         on.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))

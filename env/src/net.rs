@@ -61,6 +61,12 @@ pub trait Net: Send + Sync {
 
     /// Listens on `host:port`. A name stands for all its addresses on this machine. Port 0 picks a free port.
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
+
+    /// Waits for the first look-ups of names that outlasted their `connect`. Returns whether any has found an address, so that a
+    /// command that tries only once can try again.
+    fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// The machine's network.
@@ -94,6 +100,10 @@ impl Net for Names {
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         RealNet.listen(addr)
+    }
+
+    fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.finish_first_look_ups())
     }
 }
 

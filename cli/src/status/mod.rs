@@ -26,11 +26,17 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         journal.journal.clone(),
     );
     let client = crate::client(env, journal);
-    let (mut asked, list, known) = tokio::join!(
-        client.status(),
-        client.journals(Duration::ZERO),
-        refuse_unknown(&client)
-    );
+    let (mut asked, list, known) = loop {
+        let answers = tokio::join!(
+            client.status(),
+            client.journals(Duration::ZERO),
+            refuse_unknown(&client)
+        );
+        // A slow name server must not make the nodes look unreachable.
+        if !env.net().finish_look_ups().await {
+            break answers;
+        }
+    };
     known?;
     let list = list.ok();
     if name.is_default()

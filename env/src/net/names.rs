@@ -75,6 +75,21 @@ impl Names {
         }
     }
 
+    /// See [`Net::finish_look_ups`](super::Net::finish_look_ups).
+    pub(super) async fn finish_first_look_ups(&self) -> bool {
+        let awaited: Vec<_> = {
+            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let first = known.values().filter(|entry| entry.borrow().patience().is_none());
+            first.map(watch::Sender::subscribe).collect()
+        };
+        let mut has_found = false;
+        for mut changes in awaited {
+            let finished = changes.wait_for(|name| name.running.is_none()).await;
+            has_found |= finished.is_ok_and(|name| !name.addresses.is_empty());
+        }
+        has_found
+    }
+
     fn entry(&self, address: &str) -> watch::Sender<Name> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= NAMES_MAX && !known.contains_key(address) {

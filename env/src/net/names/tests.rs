@@ -35,7 +35,9 @@ async fn a_look_up_outlives_its_callers_and_the_next_caller_gets_its_answer() {
     for _ in 0..2 {
         assert!(tokio::time::timeout(PATIENCE, names.resolve(NAME)).await.is_err());
     }
-    answers.send(Ok(host(1))).unwrap();
+    let answer = async { answers.send(Ok(host(1))).unwrap() };
+    assert!(tokio::join!(biased; names.finish_first_look_ups(), answer).0);
+    assert!(!names.finish_first_look_ups().await);
     assert_eq!(names.resolve(NAME).await.unwrap(), host(1));
     // The next look-up never ends.
     tokio::time::sleep(REUSE).await;

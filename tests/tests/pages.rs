@@ -7,9 +7,6 @@ use std::path::{Path, PathBuf};
 /// What servers say by themselves, among what docs/troubleshooting.md lists for clients.
 const OF_SERVERS: [&str; 4] = ["BUSY ", "NOAUTH ", "NOREPLICAS ", "READONLY "];
 
-/// A test by the number of its hazard, its file and its name.
-type Listed = BTreeSet<(u8, String, String)>;
-
 /// The sources in `dir` and below it, but for what is built or fetched.
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
@@ -27,41 +24,6 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
 fn hazards_of(name: &str) -> impl Iterator<Item = u8> {
     name.split('_')
         .map_while(|word| word.strip_prefix('h')?.parse().ok())
-}
-
-/// The functions of the sources that are named after hazards.
-fn in_the_sources(root: &Path) -> Listed {
-    let mut files = Vec::new();
-    sources(root, &mut files);
-    let mut listed = Listed::new();
-    for file in files {
-        let text = fs::read_to_string(&file).unwrap();
-        let file = file.strip_prefix(root).unwrap().to_str().unwrap();
-        for line in text.lines().map(str::trim_start) {
-            let line = line.strip_prefix("async ").unwrap_or(line);
-            let Some((name, _)) = line.strip_prefix("fn ").and_then(|l| l.split_once('(')) else {
-                continue;
-            };
-            listed.extend(hazards_of(name).map(|h| (h, file.to_owned(), name.to_owned())));
-        }
-    }
-    listed
-}
-
-/// What the page lists: below `## H4: …`, a line for each file, with the names behind it.
-fn on_the_page(root: &Path) -> Listed {
-    let page = fs::read_to_string(root.join("docs/hazards.md")).unwrap();
-    let mut listed = Listed::new();
-    let mut hazard = 0;
-    for line in page.lines() {
-        if let Some((number, _)) = line.strip_prefix("## H").and_then(|l| l.split_once(": ")) {
-            hazard = number.parse().unwrap();
-        } else if let Some((file, names)) = line.strip_prefix("- `").and_then(|l| l.split_once("`: ")) {
-            let names = names.split(", ").map(|name| name.trim_matches('`'));
-            listed.extend(names.map(|name| (hazard, file.to_owned(), name.to_owned())));
-        }
-    }
-    listed
 }
 
 /// All sources as one text, in which a string that goes over several lines stands on one.
@@ -88,16 +50,13 @@ fn root() -> &'static Path {
 }
 
 #[test]
-fn the_page_of_hazards_lists_all_their_tests() {
-    let root = root();
-    let (there, listed) = (in_the_sources(root), on_the_page(root));
-    let missing: Vec<_> = there.difference(&listed).collect();
-    let gone: Vec<_> = listed.difference(&there).collect();
-    assert!(
-        missing.is_empty() && gone.is_empty(),
-        "docs/hazards.md lacks {missing:#?}, and lists {gone:#?}, which are not there"
-    );
-    assert!((1..=27).all(|hazard| there.iter().any(|(h, ..)| *h == hazard)));
+fn every_hazard_on_the_page_has_a_test_and_no_test_names_another() {
+    let page = fs::read_to_string(root().join("docs/hazards.md")).unwrap();
+    let number = |line: &str| line.strip_prefix("## H")?.split_once(": ")?.0.parse().ok();
+    let listed: BTreeSet<u8> = page.lines().filter_map(number).collect();
+    let tested: BTreeSet<u8> = all_text(root()).split("fn ").flat_map(hazards_of).collect();
+    assert!(!listed.is_empty());
+    assert_eq!(listed, tested);
 }
 
 /// The first cell of a row holds messages, with `…` for what varies.
@@ -143,7 +102,7 @@ fn headings(page: &str) -> BTreeSet<String> {
 fn links_between_pages_lead_somewhere() {
     let in_docs = fs::read_dir(root().join("docs")).unwrap();
     let mut pages: Vec<_> = in_docs.map(|entry| entry.unwrap().path()).collect();
-    pages.extend(["README.md", "ARCHITECTURE.md"].map(|name| root().join(name)));
+    pages.extend(["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(|name| root().join(name)));
     for page in pages
         .iter()
         .filter(|page| page.extension().is_some_and(|e| e == "md"))

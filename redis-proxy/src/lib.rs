@@ -234,6 +234,7 @@ async fn run_until(
         name,
         serving: watched.clone(),
         told: cells.clone(),
+        started: env.now(),
     };
     let _metrics = match &metrics {
         None => None,

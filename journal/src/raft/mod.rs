@@ -27,6 +27,7 @@ mod peers;
 mod proposal;
 mod pulse;
 mod read_index;
+mod readiness;
 mod repair;
 mod service;
 mod steward;

@@ -14,6 +14,7 @@ mod meter;
 mod metrics;
 mod port;
 mod quota;
+mod readiness;
 mod replicas;
 mod route;
 mod standard;
@@ -189,7 +190,10 @@ fn announce(host: &Host) {
 
 async fn tell_metrics(host: &Arc<Host>, place: Place) -> Result<Task<()>, NodeError> {
     let (address, shown) = (place.address.clone(), host.clone());
-    let serving = redoubt_metrics::serve(&host.env, place, move || metrics::page(shown.clone())).await;
+    let readiness = readiness::Readiness::new(host.clone());
+    let page = move || metrics::page(shown.clone());
+    let ready = move |path, query| readiness.clone().answer(path, query);
+    let serving = redoubt_metrics::serve_with(&host.env, place, page, ready).await;
     serving.map_err(|source| NodeError::Listen { address, source })
 }
 

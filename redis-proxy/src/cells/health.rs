@@ -1,10 +1,13 @@
-//! What load balancers and probes ask: `GET /primary`, `/replica?lag=1MB`, `/live` and `/ready`, answered with 200 or 503 and the reason.
+//! What load balancers and probes ask: `GET /primary`, `/replica?lag=1MB`, `/live`, `/ready` and `/caught-up?after=30s`,
+//! answered with 200 or 503 and the reason.
 
 use super::Told;
+use super::report::Seen;
 use crate::session::Session;
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_metrics::Answer;
+use redoubt_types::BootTime;
 use redoubt_types::limits::RPC_DEADLINE;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -24,6 +27,8 @@ pub(crate) struct Health {
     pub(crate) name: String,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     pub(crate) told: Told,
+    /// When the proxy started.
+    pub(crate) started: BootTime,
 }
 
 /// Bytes from `10`, `10kb`, `1MB`, as servers write them in their configuration.
@@ -43,6 +48,25 @@ fn bytes(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
+/// The value of a query's parameter. It is empty if the parameter has none.
+fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.find_map(|(key, value)| (key == name).then_some(value))
+}
+
+/// Checks that a standby's server could take over without a wait.
+fn check_standby(seen: &Seen) -> Result<(), String> {
+    if !seen.unfit.is_empty() {
+        return Err(format!("it can't take over: {}", seen.unfit));
+    }
+    match seen.has_caught_up {
+        true => Ok(()),
+        false => Err("its server is catching up".to_owned()),
+    }
+}
+
 fn answer(status: u16, body: &Value) -> Answer {
     Answer {
         status,
@@ -56,7 +80,14 @@ impl Health {
         let verdict = match &*path {
             "/live" => Ok("the proxy runs".to_owned()),
             "/primary" | "/master" | "/leader" => self.primary(),
-            "/ready" => self.ready(),
+            "/ready" if parameter(&query, "caught-up").is_none() => self.ready(),
+            // A proxy of an earlier release answers `/ready?caught-up` like `/ready`, so one probe suits both.
+            "/caught-up" | "/ready" => {
+                match parameter(&query, "after").map_or(Ok(Duration::ZERO), redoubt_config::duration) {
+                    Ok(after) => self.caught_up(after),
+                    Err(why) => return Some(answer(400, &json!({ "reason": format!("after: {why}") }))),
+                }
+            }
             "/replica" => {
                 let lag = query
                     .split('&')
@@ -132,15 +163,36 @@ impl Health {
         }
     }
 
+    /// Whether another cell may stop: this one serves, or it passes clients on and could take over at once.
+    ///
+    /// A standby must also have run for `after`. Until then, DNS caches may give other cells the address of its predecessor.
+    fn caught_up(&self, after: Duration) -> Result<String, String> {
+        if self.serves().is_some() {
+            return self.primary();
+        }
+        check_standby(&self.seen()?)?;
+        let ready = self.ready()?;
+        if self.env.now().since(self.started) < after {
+            return Err(format!("it has caught up, but has not run for {after:?} yet"));
+        }
+        Ok(format!("has caught up, and {ready}"))
+    }
+
+    /// The last look at the server, if that is recent.
+    fn seen(&self) -> Result<Seen, String> {
+        let seen = self.told.server.borrow().clone();
+        if seen.at.is_none_or(|at| self.env.now().since(at) > SEEN_MAX) {
+            return Err(format!("its server does not answer: {}", seen.unfit));
+        }
+        Ok(seen)
+    }
+
     /// Whether the cell's server is a replica that lacks `lag` bytes of the journal at most.
     async fn replica(&self, lag: u64) -> Result<String, String> {
         if self.serves().is_some() {
             return Err("its server is the master".to_owned());
         }
-        let seen = self.told.server.borrow().clone();
-        if seen.at.is_none_or(|at| self.env.now().since(at) > SEEN_MAX) {
-            return Err(format!("its server does not answer: {}", seen.unfit));
-        }
+        let seen = self.seen()?;
         if !seen.is_fed {
             return Err("its server is not fed".to_owned());
         }
@@ -161,6 +213,20 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_standby_passes_only_if_it_is_fit_and_has_caught_up() {
+        for (unfit, has_caught_up, passes) in
+            [("", true, true), ("", false, false), ("it is older", true, false)]
+        {
+            let seen = Seen {
+                unfit: unfit.to_owned(),
+                has_caught_up,
+                ..Seen::default()
+            };
+            assert_eq!(check_standby(&seen).is_ok(), passes, "{seen:?}");
+        }
+    }
 
     #[test]
     fn a_lag_is_written_as_sizes_are() {

@@ -52,9 +52,10 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
     }
 }
 
-/// Hands over the named journals that this node leads, so that its stop costs their masters no election timeout.
+/// Hands over the journals that this node leads, so that its stop costs their masters no election timeout.
 pub(in crate::server) async fn hand_over_all(host: &Host) {
-    let handovers = stream::iter(host.named()).for_each_concurrent(ELECTIONS_PER_BEAT, |slot| async move {
+    let slots = std::iter::once(host.default.clone()).chain(host.named());
+    let handovers = stream::iter(slots).for_each_concurrent(ELECTIONS_PER_BEAT, |slot| async move {
         if let Ok(copy) = slot.open() {
             copy.node.hand_over().instrument(slot.span.clone()).await;
         }

@@ -1,0 +1,116 @@
+//! Answers `GET /ready` on the metrics port: whether another node may stop now.
+//!
+//! A node is ready when it votes in every journal, has caught up in each, and hears the leader of `default`. No node is ready without a
+//! quorum, so nothing that the nodes need to find each other may depend on this answer.
+
+mod outage;
+
+use super::host::{Host, OpenCopy, Slot};
+use futures_util::future::try_join_all;
+use redoubt_metrics::Answer;
+use redoubt_types::limits::RPC_DEADLINE;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+/// Named journals that are checked at once.
+const CHECKS_MAX: usize = 16;
+
+pub(super) struct Readiness {
+    host: Arc<Host>,
+    /// The named journals' copies that have passed, by number. A check costs a quorum round, so each passes once after it is opened.
+    passed: Mutex<BTreeMap<u64, Weak<OpenCopy>>>,
+}
+
+impl Readiness {
+    pub(super) fn new(host: Arc<Host>) -> Arc<Self> {
+        Arc::new(Readiness {
+            host,
+            passed: Mutex::default(),
+        })
+    }
+
+    /// `None` for any other path.
+    pub(super) async fn answer(self: Arc<Self>, path: String, query: String) -> Option<Answer> {
+        if path != "/ready" {
+            return None;
+        }
+        let admits_outage = query.split('&').any(|word| word == "or-others-down");
+        let (status, reason) = match self.check().await {
+            Ok(()) => (
+                200,
+                "this node votes, hears a leader and has caught up".to_owned(),
+            ),
+            Err(_) if admits_outage && self.are_others_down().await => (
+                200,
+                "too many other nodes are down, so their restart stops no writes".to_owned(),
+            ),
+            Err(reason) => (503, reason),
+        };
+        let json = json!({ "node": self.host.config.name, "reason": reason }).to_string();
+        Some(Answer { status, json })
+    }
+
+    async fn are_others_down(&self) -> bool {
+        match self.host.default.open() {
+            Ok(default) => outage::are_others_down(&default.node).await,
+            Err(_) => false,
+        }
+    }
+
+    async fn check(&self) -> Result<(), String> {
+        let default = open(&self.host.default)?;
+        default.node.check_caught_up().await?;
+        if !default.node.hears_leader() {
+            return Err("the leader does not reach this node".to_owned());
+        }
+        // The catalog is current now. It may list journals of which this node has no copy yet.
+        let catalog = default.node.catalog().borrow().clone();
+        self.passed().retain(|_, copy| copy.strong_count() > 0);
+        let mut checks = Vec::new();
+        for (&number, entry) in catalog.journals() {
+            let name = entry.name.clone();
+            let check = async move {
+                let checked = self.check_named(number).await;
+                checked.map_err(|why| format!("journal {name}: {why}"))
+            };
+            checks.push(check);
+        }
+        let checks = async move {
+            while !checks.is_empty() {
+                let batch = checks.split_off(checks.len().saturating_sub(CHECKS_MAX));
+                try_join_all(batch).await?;
+            }
+            Ok::<(), String>(())
+        };
+        let checked = self.host.env.timeout(RPC_DEADLINE, checks).await;
+        checked.unwrap_or_else(|_| Err("a named journal has not caught up".to_owned()))
+    }
+
+    async fn check_named(&self, number: u64) -> Result<(), String> {
+        let slot = self.host.numbered(number).ok_or("this node has no copy yet")?;
+        let copy = open(&slot)?;
+        let this = Arc::downgrade(&copy);
+        if self
+            .passed()
+            .get(&number)
+            .is_some_and(|passed| passed.ptr_eq(&this))
+        {
+            return Ok(());
+        }
+        if copy.node.identity().cluster.is_none() {
+            return Err("this node's copy is no member yet".to_owned());
+        }
+        copy.node.check_caught_up().await?;
+        self.passed().insert(number, this);
+        Ok(())
+    }
+
+    fn passed(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<OpenCopy>>> {
+        self.passed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn open(slot: &Slot) -> Result<Arc<OpenCopy>, String> {
+    slot.open().map_err(|closed| closed.message().to_owned())
+}

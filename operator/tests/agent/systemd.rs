@@ -80,6 +80,10 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     redis(number, &["-p", "6380", "config", "get", "hz"], "17").await;
     let (first, first_pids) = (host.running("orders").await, pids());
     assert_eq!(machine.run(&format!("ps -o user= {}", first_pids[1])), user);
+    for process in ["replay", "server", "proxy"] {
+        let policy = machine.run(&format!("{systemctl} show -P OOMPolicy {}", unit(process)));
+        assert_eq!(policy, "continue", "{process}");
+    }
 
     machine.run(&format!("systemctl restart {agent}"));
     let last_report = format!("systemctl show -P WatchdogTimestampMonotonic {agent}");

@@ -141,6 +141,7 @@ Process::open(pid)
         let search = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
         let words: Vec<String> = search.iter().chain(command).map(|word| quote(word)).collect();
         let escape = |path: PathBuf| path.to_string_lossy().replace('%', "%%");
+        // With systemd's default OOMPolicy, a unit would stop when the kernel kills a saving child or a scratch server.
         format!(
             "# redoubt-agent writes this file. Put changes in a drop-in.\n\
              [Unit]\n\
@@ -154,6 +155,7 @@ Process::open(pid)
              StandardOutput=append:{log}\n\
              StandardError=inherit\n\
              KillMode=mixed\n\
+             OOMPolicy=continue\n\
              TimeoutStopSec={timeout}ms\n\
              LimitNOFILE=65536\n\
              NoNewPrivileges=yes\n",

@@ -58,6 +58,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          # Deleting an instance builds its last base in this container. That needs memory for the dataset too.
           resources:
             requests: {cpu: 100m, memory: 128Mi}
           volumeMounts:

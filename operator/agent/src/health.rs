@@ -80,6 +80,7 @@ impl Health {
             has_data: self.has_data,
             address_problem: None,
             leaves_addresses: false,
+            is_unready: false,
         };
         Some(Deployed {
             workload,

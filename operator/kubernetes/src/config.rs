@@ -39,13 +39,37 @@ pub struct KubernetesConfig {
     /// The type of the Service for clients.
     #[serde(default)]
     pub service_type: ServiceType,
-    /// The Secret with the cells' ca.pem, cert.pem and key.pem.
+    /// The Secret with the cells' certificate.
     pub tls_secret: Option<String>,
+    /// The names of that Secret's keys.
+    #[serde(default)]
+    pub tls_keys: TlsKeys,
     /// The cluster's DNS domain. With it, cells advertise their DNS names. A certificate can list those, unlike Pod IPs, so cells with a
     /// `tls_secret` then use TLS between each other too.
     pub peer_domain: Option<String>,
+    /// How long DNS caches may keep a Pod's former address, if not 30 s. It matters only with `peer_domain`.
+    pub dns_cache_seconds: Option<u32>,
     /// A Secret with variables for the replays, such as the credentials of an archive.
     pub replay_env_secret: Option<String>,
+}
+
+/// The keys of a Secret with a certificate. cert-manager writes `ca.crt`, `tls.crt` and `tls.key`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TlsKeys {
+    /// The authority's certificate.
+    pub ca: String,
+    /// The cells' certificate.
+    pub cert: String,
+    /// Its private key.
+    pub key: String,
+}
+
+impl Default for TlsKeys {
+    fn default() -> Self {
+        let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(str::to_owned);
+        TlsKeys { ca, cert, key }
+    }
 }
 
 /// What each program of a Pod needs.

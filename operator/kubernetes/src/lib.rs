@@ -21,5 +21,5 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-pub use config::{AntiAffinity, KubernetesConfig, Requirements, Resources, ServiceType};
+pub use config::{AntiAffinity, KubernetesConfig, Requirements, Resources, ServiceType, TlsKeys};
 pub use site::KubernetesSite;

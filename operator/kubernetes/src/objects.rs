@@ -81,7 +81,13 @@ impl Part {
                     let master = spec.pod_of(&spec.route).unwrap_or_default();
                     selector["statefulset.kubernetes.io/pod-name"] = master.into();
                 }
-                json!({ "type": config.service_type, "selector": selector, "ports": ports })
+                let mut service =
+                    json!({ "type": config.service_type, "selector": selector, "ports": ports });
+                if !spec.is_plain() && spec.workload.containers == 1 {
+                    // Clients here have no other cell, and this one passes them on while its server loads.
+                    service["publishNotReadyAddresses"] = true.into();
+                }
+                service
             }
             Self::HeadlessService => json!({
                 "clusterIP": "None",

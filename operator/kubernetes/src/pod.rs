@@ -5,7 +5,7 @@
 use crate::api::{Error, text};
 use crate::objects::{DATA_VOLUME, Part, WORKLOAD_LABEL, labels};
 use crate::resource::Spec;
-use crate::{AntiAffinity, KubernetesConfig, Requirements};
+use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
 use redoubt_workload::{Cell, Kind, Server, Settings};
 use serde_json::{Value, json};
 
@@ -16,6 +16,8 @@ const USER: u32 = 10001;
 const DATA_DIR: &str = "/var/lib/redoubt";
 const TLS_DIR: &str = "/etc/redoubt/tls";
 const SECRET_DIR: &str = "/etc/redoubt/secret";
+/// The lifetime of an answer in the usual configuration of CoreDNS.
+const DNS_CACHE_SECONDS: u32 = 30;
 
 /// Starts the server `$0` with the password in the file `$1`, if that exists. The other arguments are lines of its configuration. The
 /// password reaches no command line and no disk.
@@ -132,9 +134,13 @@ impl Pod<'_> {
             { "name": "redis", "containerPort": ports.proxy },
             { "name": "metrics", "containerPort": ports.metrics },
         ]);
-        // There is no liveness probe: the operator restarts what hangs.
+        let after = match self.config.peer_domain {
+            Some(_) => self.config.dns_cache_seconds.unwrap_or(DNS_CACHE_SECONDS),
+            None => 0,
+        };
+        // There is no liveness probe: the operator restarts what hangs. An image of an earlier release lacks the route `/caught-up`.
         proxy["readinessProbe"] = json!({
-            "httpGet": { "path": "/ready", "port": "metrics" },
+            "httpGet": { "path": format!("/ready?caught-up&after={after}s"), "port": "metrics" },
             "periodSeconds": 2,
             "timeoutSeconds": 2,
         });
@@ -285,10 +291,10 @@ impl Pod<'_> {
 
     fn volumes(&self) -> Vec<Value> {
         // A Pod does not start while its Secret lacks a listed key. Without the list, a misspelt key would mean no password.
-        let secret = |name: &str, secret: &str, keys: &[&str]| {
-            let items: Value = keys
+        let secret = |name: &str, secret: &str, files: &[(&str, &str)]| {
+            let items: Value = files
                 .iter()
-                .map(|key| json!({ "key": key, "path": key }))
+                .map(|(key, path)| json!({ "key": key, "path": path }))
                 .collect();
             json!({ "name": name, "secret": { "secretName": secret, "items": items, "defaultMode": 0o440 } })
         };
@@ -297,12 +303,11 @@ impl Pod<'_> {
             self.server
                 .secret
                 .as_deref()
-                .map(|name| secret("secret", name, &["password"])),
+                .map(|name| secret("secret", name, &[("password", "password")])),
         );
-        volumes.extend(
-            self.tls_secret()
-                .map(|name| secret("tls", name, &["ca.pem", "cert.pem", "key.pem"])),
-        );
+        let TlsKeys { ca, cert, key } = &self.config.tls_keys;
+        let files = [(&**ca, "ca.pem"), (cert, "cert.pem"), (key, "key.pem")];
+        volumes.extend(self.tls_secret().map(|name| secret("tls", name, &files)));
         volumes
     }
 

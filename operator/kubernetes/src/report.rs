@@ -27,6 +27,7 @@ pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec,
             has_data: false,
             address_problem: None,
             leaves_addresses: false,
+            is_unready: !spec.is_plain() && !pod.is_some_and(is_ready),
         }
     };
     Deployed {
@@ -46,8 +47,7 @@ pub(crate) fn status(
     problem: Option<&Error>,
 ) -> Value {
     let containers = deployed(config, resource, spec, pods).containers;
-    let is_ready = |pod: &&Value| !is_deleted(pod) && condition(pod, "Ready")["status"] == "True";
-    let ready = pods.iter().filter(is_ready).count();
+    let ready = pods.iter().filter(|pod| is_ready(pod)).count();
     let phase = if problem.is_some() {
         "Failed"
     } else if is_deleted(resource) {
@@ -137,6 +137,10 @@ fn state(pod: &Value) -> Status {
             text(&process["state"]["waiting"]["reason"])
         )),
     }
+}
+
+fn is_ready(pod: &Value) -> bool {
+    !is_deleted(pod) && condition(pod, "Ready")["status"] == "True"
 }
 
 fn has_ended(pod: &Value) -> bool {

@@ -111,6 +111,49 @@ fn a_replay_requires_the_password_of_its_server() {
 }
 
 #[test]
+fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
+    for (domain, seconds, after) in [
+        (None, None, 0),
+        (Some("east"), None, 30),
+        (Some("east"), Some(5), 5),
+    ] {
+        let config = KubernetesConfig {
+            peer_domain: domain.map(str::to_owned),
+            dns_cache_seconds: seconds,
+            ..config()
+        };
+        let template = pod::template(&config, &spec("cell", json!({ "server": server() }))).unwrap();
+        let probe = &template["spec"]["containers"][0]["readinessProbe"];
+        assert_eq!(
+            probe["httpGet"]["path"],
+            format!("/ready?caught-up&after={after}s")
+        );
+    }
+}
+
+#[test]
+fn the_only_cell_of_a_cluster_gets_clients_before_it_is_ready() {
+    for (containers, expected) in [(1, json!(true)), (2, Value::Null)] {
+        let mut spec = spec("cell", json!({ "server": server() }));
+        spec.workload.containers = containers;
+        let service = Part::ClientService
+            .wanted(&config(), &json!({}), &spec, None)
+            .unwrap();
+        assert_eq!(service["spec"]["publishNotReadyAddresses"], expected);
+    }
+}
+
+#[test]
+fn a_replay_loads_the_modules_of_its_server() {
+    let mut server = server();
+    server["config"] = json!(["loadmodule /modules/rejson.so"]);
+    let template = pod::template(&config(), &spec("cell", json!({ "server": server }))).unwrap();
+    let command = |n: usize| template["spec"]["initContainers"][n]["command"].to_string();
+    assert!(command(0).contains("--redis-module=/modules/rejson.so"));
+    assert!(command(1).contains("loadmodule /modules/rejson.so"));
+}
+
+#[test]
 fn design_1_a_plain_service_selects_the_master_or_nothing() {
     for (route, pod) in [("", ""), ("east-1", "orders-1"), ("west-1", ""), ("east-2", "")] {
         let spec = Spec {

@@ -127,6 +127,9 @@ pub struct Container {
     /// Whether its agent leaves the virtual IPs in place when it stops cleanly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_addresses: bool,
+    /// Whether it is a cell's Pod that fails its readiness probe. A roll-out waits for such a standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unready: bool,
 }
 
 /// The state of a container's processes.

@@ -162,6 +162,7 @@ impl Observer {
                     has_data: true,
                     address_problem: None,
                     leaves_addresses: false,
+                    is_unready: false,
                 }]
             });
         }

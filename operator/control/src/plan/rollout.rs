@@ -16,7 +16,15 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
         }
     }
     let Some(master) = now.master else { return };
-    let is_well = |seen: &&Seen| seen.is_running() && (seen.is_replica() || now.is_master(seen));
+    let is_unready = |seen: &&Seen| seen.is_running() && seen.is_replica() && seen.container.is_unready;
+    for seen in now.observed.containers.iter().filter(is_unready) {
+        plan.wait(format!(
+            "{} is not ready: its Pod fails the readiness probe",
+            seen.name()
+        ));
+    }
+    let is_well =
+        |seen: &&Seen| seen.is_running() && (seen.is_replica() || now.is_master(seen)) && !is_unready(seen);
     let staying: Vec<_> = now
         .observed
         .containers

@@ -86,6 +86,23 @@ fn design_1_rows_for_cells() {
 }
 
 #[test]
+fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
+    let mut world = World::new(true);
+    world.run(100);
+    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    let mut tasks = String::new();
+    while !tasks.contains("restart west-0") {
+        assert!(world.now < 999, "{tasks}");
+        tasks += &world.run(1);
+    }
+    world.unready.insert("west-0".to_owned());
+    assert_eq!(world.run(999), "");
+    assert!(world.step().waits[0].contains("readiness probe"));
+    world.unready.clear();
+    assert_eq!(world.run(99), "demote a1, promote a2; restart a1");
+}
+
+#[test]
 fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
     // The record of an earlier release has no cluster id.
     for id in [None, Some("0".to_owned())] {

@@ -46,6 +46,8 @@ pub(super) struct World {
     /// Sites that can't hold a virtual IP.
     pub(super) unplugged: BTreeSet<String>,
     pub(super) leaves_addresses: bool,
+    /// Containers that fail their readiness probe.
+    pub(super) unready: BTreeSet<String>,
     /// The journal's writes, if it exists.
     pub(super) journal: Option<BTreeSet<u64>>,
     /// A recovery changes it.
@@ -86,6 +88,7 @@ impl World {
             cut: BTreeSet::new(),
             unplugged: BTreeSet::new(),
             leaves_addresses: false,
+            unready: BTreeSet::new(),
             journal: None,
             cluster: 0,
             has_quorum: true,
@@ -302,6 +305,7 @@ impl World {
                 .contains(&unit.site)
                 .then(|| "10.0.0.1: no link".to_owned()),
             leaves_addresses: self.leaves_addresses,
+            is_unready: self.unready.contains(name),
         };
         Seen {
             site: unit.site.clone(),

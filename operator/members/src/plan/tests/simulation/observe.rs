@@ -35,6 +35,7 @@ impl Simulation {
                     has_data: server.disk.is_some(),
                     address_problem: None,
                     leaves_addresses: false,
+                    is_unready: false,
                 },
             }
         };

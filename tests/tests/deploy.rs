@@ -5,6 +5,7 @@
 mod chart;
 mod compose;
 mod containers;
+mod readiness;
 mod site;
 
 use crate::packages::SOON;

@@ -8,15 +8,24 @@ imagePullSecrets: []
 
 # The name of the cluster's domain, which the addresses of the journal nodes end in.
 clusterDomain: cluster.local
+# How long DNS caches may keep a pod's former address. A new node or standby is not ready before that time has passed.
+dnsCacheSeconds: 30
+# true also accepts clients and probes over IPv6. Set it if the pods' first address is an IPv6 one.
+ipv6: false
 
 # Mutual TLS between all programs. Make the three Secrets before you install: docs/deploy.md has the commands.
 tls:
   enabled: true
-  # Each Secret holds ca.pem, cert.pem and key.pem. The default name is that of the Service, with -node-tls, -cell-tls or -admin-tls.
+  # The default name of a Secret is that of the Service, with -node-tls, -cell-tls or -admin-tls.
   secrets:
     node: ""
     cell: ""
     admin: ""
+  # The keys in each Secret. cert-manager writes ca.crt, tls.crt and tls.key.
+  keys:
+    ca: ca.pem
+    cert: cert.pem
+    key: key.pem
 
 journal:
   # An odd number. How to add nodes later: docs/members.md.
@@ -25,6 +34,8 @@ journal:
   otherNodes: []
   # Whether this release makes the new nodes one cluster. With otherNodes, leave it on in one release only.
   bootstrap: true
+  # The bootstrap Job's volume, of the class below. It holds one line, which says that the cluster exists.
+  bootstrapStorage: 1Gi
   storage: 20Gi
   storageClass: ""
   # required: never two nodes on one host. preferred: only if there is no other host.
@@ -54,6 +65,8 @@ cells:
   server:
     image: docker.io/library/redis:8.2-bookworm
     command: redis-server
+    # The paths of modules, such as /usr/local/lib/redis/modules/rejson.so. Both images need them: compaction loads them too.
+    modules: []
     # Further arguments, such as --maxmemory 4gb. The server must not write an append-only file: that is the journal's work.
     args: []
     resources:
@@ -65,10 +78,10 @@ cells:
     args: []
     # Sources of variables, such as a secretRef with the credentials of an object store.
     envFrom: []
+    # Compaction holds a copy of the dataset here. Without a request or limit for memory, the replay requests as much as the server.
     resources:
       requests:
         cpu: 100m
-        memory: 128Mi
   proxy:
     args: []
     resources:

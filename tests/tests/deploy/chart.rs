@@ -1,18 +1,19 @@
 //! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/deploy.md.
 
-use super::containers::{Container, Engine, check, documents, text, tool};
+use super::containers::{Container, Engine, MODULE, check, documents, text, tool};
 use super::each;
 use crate::packages::page::{Block, Page};
 use crate::packages::{output, repository};
 use serde_json::Value;
 use std::process::Command;
 
+const CHART: &str = "packaging/helm/redoubt";
 const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
 /// The password, as the test machine's shell reads it.
 const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
 /// Values that take the other branches of the templates.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
-    cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    ipv6=true,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
 
@@ -25,6 +26,69 @@ fn render(install: &Block, values: &str) -> String {
             .text
     );
     output(Command::new("sh").args(["-ec", &line]).current_dir(repository()))
+}
+
+fn resources(install: &Block, values: &str) -> Vec<Value> {
+    let rendered = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&rendered, render(install, values)).unwrap();
+    documents(rendered.path())
+}
+
+#[test]
+fn build_metadata_in_the_charts_version_changes_nothing() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let dir = tempfile::tempdir().unwrap();
+    let mut package = Command::new("helm");
+    package.args([
+        "package",
+        CHART,
+        "--version",
+        "0.1.0+1a2b3c4d5e6f",
+        "--destination",
+    ]);
+    output(package.arg(dir.path()).current_dir(repository()));
+    let packaged = dir.path().join("redoubt-0.1.0+1a2b3c4d5e6f.tgz");
+    let from_flux = install.with(CHART, packaged.to_str().unwrap());
+    assert_eq!(render(&from_flux, ""), render(&install, ""));
+}
+
+#[test]
+fn the_bootstrap_job_stays_and_is_the_same_at_an_upgrade() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let job = |values| {
+        resources(&install, values)
+            .into_iter()
+            .find(|resource| resource["kind"] == "Job")
+            .unwrap()
+    };
+    let first = job("");
+    assert_eq!(job("--is-upgrade"), first);
+    assert!(first["spec"]["ttlSecondsAfterFinished"].is_null());
+}
+
+#[test]
+fn a_replay_requests_the_memory_of_its_server_unless_it_has_a_figure() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    for (values, expected) in [
+        ("", Some("1Gi")),
+        ("--set cells.server.resources.requests.memory=8Gi", Some("8Gi")),
+        (
+            "--set cells.replay.resources.requests.memory=128Mi",
+            Some("128Mi"),
+        ),
+        ("--set cells.replay.resources.limits.memory=512Mi", None),
+    ] {
+        let all = resources(&install, values);
+        let mut sidecars = all
+            .iter()
+            .flat_map(|resource| each(&resource["spec"]["template"]["spec"]["initContainers"]));
+        let replay = sidecars.find(|sidecar| sidecar["name"] == "replay").unwrap();
+        assert_eq!(
+            replay["resources"]["requests"]["memory"].as_str(),
+            expected,
+            "{values}"
+        );
+    }
 }
 
 #[test]
@@ -65,6 +129,9 @@ fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
     let spec = &workload["spec"]["template"]["spec"];
     let mount = |mount: &Value| {
         let volume = match each(&spec["volumes"]).find(|volume| volume["name"] == mount["name"]) {
+            Some(volume) if volume["secret"].is_null() => {
+                text(&volume["persistentVolumeClaim"]["claimName"]).to_owned()
+            }
             Some(volume) => text(&volume["secret"]["secretName"]).to_owned(),
             None => {
                 assert_eq!(
@@ -79,7 +146,14 @@ fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
     // The commands below get the password from its file, so the only variable that needs a value here is the pod's name.
     let variable = |v: &Value| format!("{}={}", text(&v["name"]), v["value"].as_str().unwrap_or(&name));
     let container = |container: &Value| {
-        let words: Vec<_> = each(&container["command"]).map(text).collect();
+        let quote = |word: &str| {
+            if word.contains(' ') {
+                format!("'{word}'")
+            } else {
+                word.to_owned()
+            }
+        };
+        let words: Vec<_> = each(&container["command"]).map(text).map(quote).collect();
         Container {
             host: host.clone(),
             is_root: spec["securityContext"]["runAsNonRoot"] != true,
@@ -104,10 +178,8 @@ async fn its_pods_make_a_cluster_with_tls() {
         &["kubectl exec deployment/redoubt-admin -- redoubt status"],
         NO_CLUSTER,
     );
-    let rendered = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&rendered, render(&install, "")).unwrap();
     let mut containers = Vec::new();
-    for resource in documents(rendered.path()) {
+    for resource in resources(&install, &format!("--set cells.server.modules[0]={MODULE}")) {
         for ordinal in 0..resource["spec"]["replicas"].as_u64().unwrap_or(1) {
             containers.extend(pod(&resource, ordinal));
         }
@@ -126,7 +198,10 @@ async fn its_pods_make_a_cluster_with_tls() {
         ));
     }
     engine
-        .serves("sleep", &format!("--no-auth-warning -a {PASSWORD}"))
+        .serves(
+            ["redis-server", "sh -ec", "sleep"],
+            &format!("--no-auth-warning -a {PASSWORD}"),
+        )
         .await;
     let cell = "redoubt-cells-0.redoubt-cells.default.svc.cluster.local";
     for port in [6379, 7301] {

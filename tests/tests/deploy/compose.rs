@@ -1,6 +1,6 @@
 //! The compose file follows the Compose specification, and its services make a cluster with TLS.
 
-use super::containers::{Container, Engine, check, documents, text, tool};
+use super::containers::{Container, Engine, MODULE, check, documents, text, tool};
 use super::each;
 use crate::packages::page::Page;
 use crate::packages::repository;
@@ -44,10 +44,12 @@ async fn its_services_make_a_cluster_with_tls() {
                 assert!(file["volumes"].get(volume).is_some(), "{volume} is not declared");
                 (volume.to_owned(), path.to_owned())
             });
+            let is_stock = text(&service["image"]).contains("/redis:");
+            let entrypoint = if is_stock { "docker-entrypoint.sh " } else { "" };
             Container {
                 host: name.clone(),
                 is_root: service["user"] == "0:0",
-                command: text(&service["command"]).to_owned(),
+                command: format!("{entrypoint}{}", text(&service["command"])),
                 variables: variables
                     .map(|(name, value)| format!("{name}={}", text(value)))
                     .collect(),
@@ -55,10 +57,22 @@ async fn its_services_make_a_cluster_with_tls() {
             }
         });
     let engine = Engine::boot(containers.collect());
+    // Like the Redis image's entrypoint, this script takes the server's name or only its flags, and adds the image's modules.
+    let entrypoint = "/usr/local/bin/docker-entrypoint.sh";
+    let script = format!(
+        "#!/bin/sh\n[ $1 != redis-server ] || shift\nexec redis-server \"$@\" --loadmodule {MODULE}\n"
+    );
+    engine.machine.write(entrypoint, &script);
+    engine.machine.run(&format!("chmod 755 {entrypoint}"));
     engine.assert_tls();
     // Every `up` runs it, so it must work on volumes that it has filled before.
     for _ in 0..2 {
         engine.complete("sh -c 'redoubt certs", "");
     }
-    engine.serves("redoubt bootstrap", "").await;
+    engine
+        .serves(
+            ["docker-entrypoint.sh", "redoubt bootstrap", "redoubt bootstrap"],
+            "",
+        )
+        .await;
 }

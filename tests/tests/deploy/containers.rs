@@ -7,8 +7,9 @@
 use super::is_whole;
 use crate::packages::machine::{Machine, System, made};
 use crate::packages::{SOON, output};
-use redoubt_tests::{binary, eventually};
+use redoubt_tests::{binary, bloom, eventually};
 use serde_json::Value;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -53,6 +54,9 @@ pub(super) struct Container {
 /// The services that the Compose file and the chart run.
 const SERVICES: [&str; 3] = ["redoubt-journal", "redoubt-proxy", "redoubt-replay"];
 
+/// Where the machine has a module, as the Redis image has.
+pub(super) const MODULE: &str = "/usr/lib/redisbloom.so";
+
 pub(super) struct Engine {
     pub(super) machine: Machine,
     containers: Vec<Container>,
@@ -64,6 +68,9 @@ impl Engine {
         for program in SERVICES.into_iter().chain(["redoubt"]) {
             std::fs::copy(binary(program), system.path("/usr/bin").join(program)).unwrap();
         }
+        let module = system.path(MODULE);
+        std::fs::copy(bloom(), &module).unwrap();
+        std::fs::set_permissions(module, std::fs::Permissions::from_mode(0o755)).unwrap();
         let engine = Engine {
             machine: Machine::boot(&system),
             containers,
@@ -138,16 +145,17 @@ impl Engine {
         }
     }
 
-    /// Checks all arguments, starts the cluster, and writes through each cell. `redoubt` runs in the container of the program `admin`.
+    /// Checks all arguments, starts the cluster, writes through each cell, and compacts a module's data. The servers' command begins with
+    /// `server`, and the bootstrap's with `bootstrap`. `redoubt` runs in the container of `admin`.
     /// `login` holds further arguments for redis-cli.
-    pub(super) async fn serves(&self, admin: &str, login: &str) {
+    pub(super) async fn serves(&self, [server, bootstrap, admin]: [&str; 3], login: &str) {
         self.machine.write("/etc/empty.toml", "");
         for program in SERVICES {
             self.complete(program, "--config /etc/empty.toml --check-config");
             self.start(program, "");
         }
-        self.start("redis-server", "--bind 0.0.0.0 --bind-source-addr 0.0.0.0");
-        self.complete("redoubt bootstrap", "");
+        self.start(server, "--bind 0.0.0.0 --bind-source-addr 0.0.0.0");
+        self.complete(bootstrap, "");
         let as_admin = |command| self.line(self.running(admin)[0], "--pipe", command);
         let status = as_admin("redoubt status --output json");
         eventually("a whole cluster", SOON, || async {
@@ -164,6 +172,8 @@ impl Engine {
             })
             .collect();
         assert_eq!(counted, ["1", "2"]);
+        let filter = format!("redis-cli {login} -h {} bf.add filter item", proxies[0].host);
+        assert_eq!(self.machine.run(&filter), "1");
         self.machine.run(&as_admin("redoubt compact"));
     }
 

@@ -14,9 +14,34 @@ app.kubernetes.io/component: {{ .component }}
 
 {{- define "redoubt.labels" -}}
 {{ include "redoubt.selector" . }}
-app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "redoubt.versionLabel" .root.Chart.AppVersion }}
 app.kubernetes.io/managed-by: {{ .root.Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
+helm.sh/chart: {{ include "redoubt.versionLabel" (printf "%s-%s" .root.Chart.Name .root.Chart.Version) }}
+{{- end -}}
+
+{{/* Drops the build metadata. Flux appends +COMMIT, which is no valid label, and would restart all pods at each commit. */}}
+{{- define "redoubt.versionLabel" -}}
+{{ splitList "+" . | first | trunc 63 | trimAll "-_." | quote }}
+{{- end -}}
+
+{{/* An upgrade with --reuse-values may lack the keys of these two. */}}
+{{- define "redoubt.dnsCacheSeconds" -}}
+{{ dig "dnsCacheSeconds" 30 .Values.AsMap | int }}
+{{- end -}}
+
+{{- define "redoubt.anyAddress" -}}
+{{ .Values.ipv6 | default false | ternary "[::]" "0.0.0.0" }}
+{{- end -}}
+
+{{/* Compaction holds a copy of the dataset in the replay's container. Without a figure of its own, the replay requests the server's. */}}
+{{- define "redoubt.replayResources" -}}
+{{- $own := .Values.cells.replay.resources | default dict | deepCopy -}}
+{{- $server := .Values.cells.server.resources | default dict -}}
+{{- $memory := ($server.requests).memory | default ($server.limits).memory -}}
+{{- if and $memory (not ($own.requests).memory) (not ($own.limits).memory) -}}
+{{- $own = set $own "requests" (set ($own.requests | default dict) "memory" $memory) -}}
+{{- end -}}
+{{ toYaml $own }}
 {{- end -}}
 
 {{- define "redoubt.image" -}}
@@ -77,11 +102,11 @@ capabilities:
 {{- define "redoubt.tlsEnv" -}}
 {{- if .Values.tls.enabled -}}
 - name: REDOUBT_CLUSTER_CA
-  value: /etc/redoubt/tls/ca.pem
+  value: /etc/redoubt/tls/{{ (.Values.tls.keys).ca | default "ca.pem" }}
 - name: REDOUBT_CLUSTER_CERT
-  value: /etc/redoubt/tls/cert.pem
+  value: /etc/redoubt/tls/{{ (.Values.tls.keys).cert | default "cert.pem" }}
 - name: REDOUBT_CLUSTER_KEY
-  value: /etc/redoubt/tls/key.pem
+  value: /etc/redoubt/tls/{{ (.Values.tls.keys).key | default "key.pem" }}
 {{- end -}}
 {{- end -}}
 

@@ -1,46 +1,74 @@
-{{- if and .Release.IsInstall .Values.journal.bootstrap }}
+{{- define "redoubt.bootstrapPod" -}}
+metadata:
+  labels:
+    {{- include "redoubt.labels" (dict "root" . "component" "bootstrap") | nindent 4 }}
+spec:
+  restartPolicy: OnFailure
+  {{- with .Values.imagePullSecrets }}
+  imagePullSecrets:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  automountServiceAccountToken: false
+  {{- include "redoubt.tlsVolumes" (dict "root" . "role" "admin") | default "volumes:" | nindent 2 }}
+    - name: record
+      persistentVolumeClaim:
+        claimName: {{ include "redoubt.fullname" . }}-bootstrap
+  securityContext:
+    {{- include "redoubt.podSecurity" . | nindent 4 }}
+  containers:
+    - name: bootstrap
+      image: {{ include "redoubt.image" . }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      command:
+        - sh
+        - -ec
+        - cd /var/lib/redoubt; [ -s cluster ] || { redoubt bootstrap > new; sync new; mv new cluster; sync .; }; cat cluster
+      env:
+        - name: REDOUBT_ENDPOINTS
+          value: {{ include "redoubt.endpoints" . }}
+        {{- include "redoubt.tlsEnv" . | nindent 8 }}
+      volumeMounts:
+        - name: record
+          mountPath: /var/lib/redoubt
+        {{- include "redoubt.tlsMount" . | nindent 8 }}
+      securityContext:
+        {{- include "redoubt.containerSecurity" . | nindent 8 }}
+      resources:
+        requests:
+          cpu: 10m
+          memory: 32Mi
+{{- end }}
+
+{{- if .Values.journal.bootstrap }}
 {{- $of := dict "root" . "component" "bootstrap" }}
-# Makes the new journal nodes one cluster. On one that exists it changes nothing.
+{{- $name := printf "%s-bootstrap" (include "redoubt.fullname" .) }}
+{{- $pod := include "redoubt.bootstrapPod" . }}
+# Records that the cluster exists. Nodes that were all wiped look like new ones, and must not become a second cluster.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "redoubt.labels" $of | nindent 4 }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with .Values.journal.storageClass }}
+  storageClassName: {{ . }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ .Values.journal.bootstrapStorage | default "1Gi" }}
+---
+# Makes the new journal nodes one cluster, once all of them answer. After its first success it only prints the record.
+# A Job's pod can't change, so other settings give another name. It has no TTL, since Argo CD would miss it.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "redoubt.fullname" . }}-bootstrap
+  name: {{ $name }}-{{ sha256sum $pod | trunc 8 }}
   labels:
     {{- include "redoubt.labels" $of | nindent 4 }}
 spec:
   backoffLimit: 100
-  ttlSecondsAfterFinished: 600
   template:
-    metadata:
-      labels:
-        {{- include "redoubt.labels" $of | nindent 8 }}
-    spec:
-      restartPolicy: OnFailure
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      automountServiceAccountToken: false
-      {{- include "redoubt.tlsVolumes" (dict "root" . "role" "admin") | nindent 6 }}
-      securityContext:
-        {{- include "redoubt.podSecurity" . | nindent 8 }}
-      containers:
-        - name: bootstrap
-          image: {{ include "redoubt.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [redoubt, bootstrap]
-          env:
-            - name: REDOUBT_ENDPOINTS
-              value: {{ include "redoubt.endpoints" . }}
-            {{- include "redoubt.tlsEnv" . | nindent 12 }}
-          {{- if .Values.tls.enabled }}
-          volumeMounts:
-            {{- include "redoubt.tlsMount" . | nindent 12 }}
-          {{- end }}
-          securityContext:
-            {{- include "redoubt.containerSecurity" . | nindent 12 }}
-          resources:
-            requests:
-              cpu: 10m
-              memory: 32Mi
+    {{- $pod | nindent 4 }}
 {{- end }}

@@ -118,13 +118,16 @@ spec:
             - --listen-password-file=/etc/redoubt/secret/password
             - --replica-password-file=/etc/redoubt/secret/password
             {{- end }}
+            {{- range .Values.cells.server.modules }}
+            - {{ printf "--redis-module=%s" . | quote }}
+            {{- end }}
             {{- with .Values.cells.replay.args }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           securityContext:
             {{- include "redoubt.containerSecurity" . | nindent 12 }}
           resources:
-            {{- toYaml .Values.cells.replay.resources | nindent 12 }}
+            {{- include "redoubt.replayResources" . | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/redoubt
@@ -166,6 +169,10 @@ spec:
             - --masterauth
             - $(PASSWORD)
             {{- end }}
+            {{- range .Values.cells.server.modules }}
+            - --loadmodule
+            - {{ . | quote }}
+            {{- end }}
             {{- range .Values.cells.server.args }}
             - {{ . | quote }}
             {{- end }}
@@ -190,7 +197,7 @@ spec:
           command:
             - redoubt-proxy
             - --name=$(POD)
-            - --listen=0.0.0.0:6379
+            - --listen={{ include "redoubt.anyAddress" . }}:6379
             - --advertise=$(POD).{{ include "redoubt.domain" $of }}:6379
             {{- if .Values.tls.enabled }}
             - --peer-listen=$(POD).{{ include "redoubt.domain" $of }}:7400
@@ -198,7 +205,7 @@ spec:
             - --upstream=127.0.0.1:7201
             - --replay=127.0.0.1:7301
             - --endpoints={{ include "redoubt.endpoints" . }}
-            - --metrics=0.0.0.0:9121
+            - --metrics={{ include "redoubt.anyAddress" . }}:9121
             - --aside-dir=/var/lib/redoubt
             {{- if .Values.cells.passwordSecret }}
             - --upstream-password-file=/etc/redoubt/secret/password
@@ -213,9 +220,10 @@ spec:
               containerPort: 7400
             - name: metrics
               containerPort: 9121
+          # Ready means that another cell may stop. A standby also waits until DNS caches have forgotten its former address.
           readinessProbe:
             httpGet:
-              path: /ready
+              path: /caught-up?after={{ include "redoubt.dnsCacheSeconds" . }}s
               port: metrics
             periodSeconds: 2
             timeoutSeconds: 2

@@ -11,7 +11,7 @@ metadata:
     {{- include "redoubt.labels" $of | nindent 4 }}
 spec:
   clusterIP: None
-  # The nodes find each other before they are ready.
+  # No node is ready without a quorum, so the nodes must find each other before that.
   publishNotReadyAddresses: true
   selector:
     {{- include "redoubt.selector" $of | nindent 4 }}
@@ -44,8 +44,6 @@ spec:
   replicas: {{ .Values.journal.nodes }}
   # None waits for another one: a majority is needed for anything at all.
   podManagementPolicy: Parallel
-  # After an upgrade a node catches up before the next one is replaced.
-  minReadySeconds: 10
   selector:
     matchLabels:
       {{- include "redoubt.selector" $of | nindent 6 }}
@@ -79,7 +77,8 @@ spec:
             - redoubt-journal
             - --name=$(POD)
             - --listen=$(POD).{{ include "redoubt.domain" $of }}:7100
-            - --metrics=0.0.0.0:9101
+            - --metrics={{ include "redoubt.anyAddress" . }}:9101
+            - --peers={{ include "redoubt.endpoints" . }}
             - --dir=/var/lib/redoubt/journal
             {{- with .Values.journal.args }}
             {{- toYaml . | nindent 12 }}
@@ -89,11 +88,16 @@ spec:
               containerPort: 7100
             - name: metrics
               containerPort: 9101
-          # It listens once it has opened its log, which may take minutes. Its metrics are there from the beginning.
+          # Ready means that another node may stop. The delay lets DNS caches forget this pod's former address.
+          # minReadySeconds would not do: a drain ignores it.
           readinessProbe:
-            tcpSocket:
-              port: journal
-            periodSeconds: 5
+            httpGet:
+              path: /ready?or-others-down
+              port: metrics
+            initialDelaySeconds: {{ include "redoubt.dnsCacheSeconds" . }}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          # Opening the log may take minutes. The metrics are there from the beginning.
           livenessProbe:
             httpGet:
               path: /metrics

@@ -4,13 +4,20 @@
 //! |---|---|---|
 //! | `KUBE_BIN` | the directory that `fetch-kubernetes` has filled | `tools/kubernetes/bin` in the target directory |
 //! | `KUBE_AWAY_SECONDS` | how long an API server is away | 5 |
+//! | `KUBE_DNS_SECONDS` | how long DNS answers are cached during the roll-out | 30 |
+//! | `KUBE_PAUSE_MS` | how long the roll-out may stop a client's writes. An idle machine meets 2000 | 10000 |
 
 mod client;
 mod cluster;
 mod contract;
+mod dns;
 mod kubelet;
 mod pod;
+mod probe;
 mod relay;
+mod release;
+mod repairs;
+mod roll_out;
 mod two_clusters;
 mod volume;
 
@@ -33,6 +40,8 @@ async fn enter() -> Option<PathBuf> {
     std::os::unix::fs::symlink(format!("{REPOSITORY}/packaging"), dir.join("packaging")).unwrap();
     // A bridge without a fixed MAC address takes that of one of its ports.
     shell(&dir, "ip link add pods address 02:00:00:00:00:01 up type bridge").await;
+    shell(&dir, &format!("ip address add {}/16 dev pods", dns::ADDRESS)).await;
+    dns::start();
     Some(dir)
 }
 

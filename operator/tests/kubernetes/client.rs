@@ -124,6 +124,7 @@ impl Client {
             "" => None,
             "redoubtworkloads" => Some("apis/redoubt.io"),
             "statefulsets" | "controllerrevisions" => Some("apis/apps"),
+            "jobs" => Some("apis/batch"),
             "poddisruptionbudgets" => Some("apis/policy"),
             "endpointslices" => Some("apis/discovery.k8s.io"),
             _ => Some("api"),

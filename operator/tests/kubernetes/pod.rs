@@ -1,34 +1,30 @@
 //! A running Pod. It has its own network namespace. Each container has its own root, with the Pod's user and its own mounts. This
-//! machine's /usr and Redoubt's programs stand in for every image, and a shared hosts file stands in for DNS.
+//! machine's /usr and Redoubt's programs stand in for every image, except that the tag `missing` can't be pulled.
+//!
+//! The Pod has an IPv4 and an IPv6 address. Its hosts file lists both under its own name, and it finds all other names by DNS.
 
 use super::client::Answer;
 use super::cluster::GATE_PORT;
 use super::kubelet::Node;
-use super::{POLL_PAUSE, each, shell, spawn, text, volume};
+use super::probe::Probe;
+use super::{dns, each, shell, spawn, text, volume};
 use crate::lab::output_of;
 use redoubt_tests::binary;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
-use tokio::sync::watch;
 
 /// Shorter than any Pod asks for, so that a test need not wait long for a hung one.
 const GRACE: Duration = Duration::from_secs(3);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// In the test's private /run.
-const HOSTS: &str = "/run/hosts";
 /// Builds a root in the current directory.
 const IMAGE: &str = r#"
-mkdir -p usr dev proc etc programs var/lib/redoubt; touch etc/hosts
+mkdir -p usr dev proc etc programs var/lib/redoubt
+echo 'hosts: files dns' > etc/nsswitch.conf; echo 'multi on' > etc/host.conf
 for dir in bin lib lib64; do ln -sfn "usr/$dir" "$dir"; done
 for dir in usr dev proc; do mount --rbind "/$dir" "$dir"; done
 "#;
@@ -37,11 +33,11 @@ pub(super) struct Pod {
     pub(super) name: String,
     pub(super) reported: Value,
     ip: String,
+    ipv6: String,
     /// The name of its namespace, and of its port on the bridge.
     link: String,
     /// The sidecars, and then the main container.
     containers: Vec<Container>,
-    is_ready: watch::Receiver<bool>,
     is_job: bool,
     is_lost: bool,
     kill_at: Option<Instant>,
@@ -54,6 +50,8 @@ struct Container {
     variables: BTreeMap<String, String>,
     log: PathBuf,
     child: Option<Child>,
+    /// Readiness and liveness, while it runs.
+    probes: Option<[Probe; 2]>,
     restarts: u32,
     has_sigterm: bool,
 }
@@ -65,37 +63,38 @@ impl Pod {
             format!("10.78.{}.{host}", node.number),
             format!("{}{host}", node.cluster),
         );
+        let ipv6 = format!("fd78::{}:{host}", node.number);
+        let service = spec["subdomain"].as_str().unwrap_or("none");
+        let full_name = format!("{name}.{service}.redoubt.svc.{}.example", node.cluster);
+        let hosts =
+            format!("127.0.0.1 localhost\n::1 localhost\n{ip} {full_name} {name}\n{ipv6} {full_name} {name}");
         let mut containers = Vec::new();
         for container in each(&spec["initContainers"]).chain(each(&spec["containers"])) {
             containers.push(Container {
                 spec: container.clone(),
-                script: script(node, object, container).await?,
+                script: script(node, object, container, &hosts).await?,
                 variables: variables(node, object, container, &ip).await?,
                 log: node.dir.join(format!("{name}.{}.log", text(&container["name"]))),
                 child: None,
+                probes: None,
                 restarts: 0,
                 has_sigterm: false,
             });
         }
         let network = format!(
             "ip netns add {link}; ip link add {link} master pods up type veth peer name eth0 netns {link}
-             ip -n {link} address add {ip}/16 dev eth0; ip -n {link} link set eth0 up; ip -n {link} link set lo up"
+             ip -n {link} address add {ip}/16 dev eth0; ip -n {link} address add {ipv6}/64 dev eth0 nodad
+             ip -n {link} link set eth0 up; ip -n {link} link set lo up"
         );
         shell(&node.dir, &network).await;
-        let service = spec["subdomain"].as_str().unwrap_or("none");
-        publish(
-            &format!("{name}.{service}.redoubt.svc.{}.example", node.cluster),
-            &ip,
-        );
-        let (readiness, is_ready) = watch::channel(false);
-        tokio::spawn(keep_probing(ip.clone(), spec["containers"][0].clone(), readiness));
+        dns::publish(&full_name, &ip);
         Ok(Pod {
             name: name.to_owned(),
             reported: Value::Null,
             ip,
+            ipv6,
             link,
             containers,
-            is_ready,
             is_job: spec["restartPolicy"] == "OnFailure",
             is_lost: false,
             kill_at: None,
@@ -105,16 +104,26 @@ impl Pod {
     /// Starts the processes that should run, and returns the Pod's status.
     pub(super) fn tend(&mut self) -> Value {
         let (mut statuses, mut phase) = (Vec::new(), "Running");
-        let mut is_ready = *self.is_ready.borrow() && !self.is_lost;
+        let mut is_ready = !self.is_lost;
         for container in &mut self.containers {
-            if container.child.is_none() && !self.is_lost {
-                container.start(&self.link);
+            let has_image = !text(&container.spec["image"]).ends_with(":missing");
+            if container.child.is_none() && has_image && !self.is_lost {
+                container.start(&self.link, &self.ip);
+            }
+            let [ready, live] = [0, 1].map(|n| container.probes.as_ref().map(|probes| probes[n].passes()));
+            is_ready &= ready == Some(true);
+            if live == Some(false) {
+                container.signal(Signal::KILL);
             }
             let mut status = json!({
                 "name": container.spec["name"],
                 "restartCount": container.restarts,
                 "state": { "running": {} },
             });
+            if !has_image {
+                status["state"] = json!({ "waiting": { "reason": "ImagePullBackOff" } });
+                phase = "Pending";
+            }
             if let Some(code) = container.exit_code().filter(|_| !self.is_lost) {
                 status["state"] = json!({ "terminated": { "exitCode": code, "reason": "Exited" } });
                 is_ready = false;
@@ -131,7 +140,7 @@ impl Pod {
         json!({
             "phase": phase,
             "podIP": self.ip,
-            "podIPs": [{ "ip": self.ip }],
+            "podIPs": [{ "ip": self.ip }, { "ip": self.ipv6 }],
             "conditions": [{ "type": "Ready", "status": if is_ready { "True" } else { "False" } }],
             "initContainerStatuses": statuses,
             "containerStatuses": [main],
@@ -180,7 +189,7 @@ impl Drop for Pod {
 }
 
 impl Container {
-    fn start(&mut self, namespace: &str) {
+    fn start(&mut self, namespace: &str, ip: &str) {
         let expand = |part: &str| {
             let variables = self.variables.iter();
             variables.fold(part.to_owned(), |part, (name, value)| {
@@ -190,6 +199,7 @@ impl Container {
         let words = each(&self.spec["command"])
             .map(|word| Vec::from_iter(text(word).split("$$").map(expand)).join("$"));
         self.child = Some(spawn(self.enter(namespace).args(words), &self.log));
+        self.probes = Some([Probe::readiness(ip, &self.spec), Probe::liveness(ip, &self.spec)]);
     }
 
     fn enter(&self, namespace: &str) -> Command {
@@ -217,14 +227,16 @@ fn server_dir() -> PathBuf {
     redoubt_tests::on_path("redis-server")
         .parent()
         .unwrap()
-        .to_owned()
+        .canonicalize()
+        .unwrap()
 }
 
-async fn script(node: &Node, pod: &Value, container: &Value) -> Answer<String> {
+async fn script(node: &Node, pod: &Value, container: &Value, hosts: &str) -> Answer<String> {
     let user = &pod["spec"]["securityContext"]["runAsUser"];
     let mut script = format!(
         "mkdir -p /run/root; mount -t tmpfs -o mode=755 root /run/root; cd /run/root {IMAGE}
-         mount --bind {HOSTS} etc/hosts; mount --bind {:?} programs\n",
+         echo '{hosts}' > etc/hosts; echo nameserver {} > etc/resolv.conf; mount --bind {:?} programs\n",
+        dns::ADDRESS,
         binary("")
     );
     // An unpacked redis-server finds its libraries by their absolute paths.
@@ -281,49 +293,4 @@ async fn variables(
         variables.insert(text(&variable["name"]).to_owned(), text(&value).to_owned());
     }
     Ok(variables)
-}
-
-/// Overwrites or adds one line of the hosts file, so that readers never miss the others.
-fn publish(name: &str, ip: &str) {
-    const IP_WIDTH: usize = 15;
-    let hosts = fs::read_to_string(HOSTS).unwrap_or_default();
-    let start = hosts
-        .find(&format!(" {name}\n"))
-        .map_or(hosts.len(), |at| at - IP_WIDTH);
-    let file = fs::File::options()
-        .create(true)
-        .write(true)
-        .truncate(false)
-        .open(HOSTS)
-        .unwrap();
-    file.write_all_at(format!("{ip:IP_WIDTH$} {name}\n").as_bytes(), start as u64)
-        .unwrap();
-}
-
-async fn keep_probing(ip: String, container: Value, readiness: watch::Sender<bool>) {
-    while !readiness.is_closed() {
-        let passed = tokio::time::timeout(PROBE_TIMEOUT, probe(&ip, &container)).await;
-        readiness.send_replace(matches!(passed, Ok(Ok(true))));
-        tokio::time::sleep(POLL_PAUSE).await;
-    }
-}
-
-async fn probe(ip: &str, container: &Value) -> std::io::Result<bool> {
-    let probe = &container["readinessProbe"];
-    let Some(action) = probe.get("httpGet").or(probe.get("tcpSocket")) else {
-        return Ok(true);
-    };
-    let port = each(&container["ports"])
-        .find(|port| port["name"] == action["port"])
-        .unwrap();
-    let mut stream = TcpStream::connect(format!("{ip}:{}", port["containerPort"])).await?;
-    let Some(path) = action["path"].as_str() else {
-        return Ok(true);
-    };
-    stream
-        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
-        .await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer.split(' ').nth(1) == Some("200"))
 }

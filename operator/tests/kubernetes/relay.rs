@@ -2,6 +2,7 @@
 
 use super::client::Client;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -31,10 +32,11 @@ impl Relay {
         .await
     }
 
-    /// A port on loopback that leads to a ready endpoint of a Service.
+    /// A port on loopback that leads to each ready endpoint of a Service in turn.
     pub(super) async fn to_service(api: &Client, service: &'static str) -> Relay {
-        let api = api.clone();
-        Relay::listen("127.0.0.1:0", move |near| serve(near, api.clone(), service)).await
+        let (api, turns) = (api.clone(), AtomicUsize::new(0));
+        let relay = move |near| serve(near, api.clone(), service, turns.fetch_add(1, Ordering::Relaxed));
+        Relay::listen("127.0.0.1:0", relay).await
     }
 
     /// Closes the port and its connections.
@@ -67,10 +69,11 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn serve(mut near: TcpStream, api: Client, service: &str) -> io::Result<()> {
+async fn serve(mut near: TcpStream, api: Client, service: &str, turn: usize) -> io::Result<()> {
     sleep(LATENCY).await;
-    let endpoint = api.endpoints(service).await.unwrap_or_default().pop();
-    let mut far = connect(&endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
+    let endpoints = api.endpoints(service).await.unwrap_or_default();
+    let endpoint = endpoints.iter().cycle().nth(turn);
+    let mut far = connect(endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
     let (mut request, mut reply) = ([0; 4096], [0; 4096]);
     loop {
         let (bytes, to) = tokio::select! {

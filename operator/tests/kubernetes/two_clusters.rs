@@ -4,7 +4,7 @@
 
 use super::cluster::Cluster;
 use super::relay::Relay;
-use super::{REPOSITORY, each, enter, shell, text, until};
+use super::{REPOSITORY, dns, each, enter, shell, text, until};
 use crate::lab::{Event, PATIENCE, Plan, setting};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
@@ -77,7 +77,9 @@ impl Test {
             SECTIONS.map(|heading| self.commands(heading)).concat(),
             blocks(&self.page, "sh")
         );
-        let declaration = SHORT_WAITS.to_owned() + &blocks(&self.page, "toml declaration");
+        let short_cache = format!("dns-cache-seconds = {}\npeer-domain", dns::SHORT_CACHE.as_secs());
+        let declaration = blocks(&self.page, "toml declaration").replace("peer-domain", &short_cache);
+        let declaration = SHORT_WAITS.to_owned() + &declaration;
         fs::write(self.dir.join("declaration.toml"), declaration).unwrap();
         self.follow("Prepare the clusters").await;
         self.follow("Start the journal").await;

@@ -5,7 +5,7 @@ use super::kubelet::Node;
 use super::{each, text};
 use k8s_openapi::ByteString;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 
@@ -16,19 +16,29 @@ pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<
     let entries = |object: Value| object["data"].as_object().cloned().into_iter().flatten();
     if let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() {
         let claim = node.api.get(&format!("persistentvolumeclaims/{name}")).await?;
+        if claim["status"]["phase"] != "Bound" {
+            let bound = json!({ "status": { "phase": "Bound" } });
+            node.api
+                .patch(&format!("persistentvolumeclaims/{name}/status"), bound)
+                .await?;
+        }
         id = text(&claim["metadata"]["uid"]).to_owned();
     } else if let Some(name) = volume["configMap"]["name"].as_str() {
         let map = node.api.get(&format!("configmaps/{name}")).await?;
         files.extend(entries(map).map(|(key, value)| (key, text(&value).into())));
     } else if let Some(name) = volume["secret"]["secretName"].as_str() {
         let secret = node.api.get(&format!("secrets/{name}")).await?;
+        let decode = |value: &Value| ByteString::deserialize(value).map(|bytes| bytes.0);
         for item in each(&volume["secret"]["items"]) {
-            assert!(
-                secret["data"][text(&item["key"])].is_string(),
-                "{name} lacks {item}"
-            );
+            let content = decode(&secret["data"][text(&item["key"])]);
+            files.push((
+                text(&item["path"]).to_owned(),
+                content.unwrap_or_else(|_| panic!("{name} lacks {item}")),
+            ));
         }
-        files.extend(entries(secret).map(|(key, value)| (key, ByteString::deserialize(value).unwrap().0)));
+        if files.is_empty() {
+            files.extend(entries(secret).map(|(key, value)| (key, decode(&value).unwrap())));
+        }
     } else if volume["projected"].is_object() {
         let account = node
             .api

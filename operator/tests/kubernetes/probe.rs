@@ -1,0 +1,82 @@
+//! One probe of a running container, with the delay, period, timeout and thresholds that its Pod asks for.
+
+use super::each;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+
+/// Ends with its handle. A container that starts again gets new probes.
+pub(super) struct Probe(watch::Receiver<bool>);
+
+impl Probe {
+    /// Fails until it has passed.
+    pub(super) fn readiness(ip: &str, container: &Value) -> Probe {
+        Probe::start(ip, container, "readinessProbe", false)
+    }
+
+    /// Passes until it has failed.
+    pub(super) fn liveness(ip: &str, container: &Value) -> Probe {
+        Probe::start(ip, container, "livenessProbe", true)
+    }
+
+    pub(super) fn passes(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    fn start(ip: &str, container: &Value, kind: &str, at_first: bool) -> Probe {
+        let probe = &container[kind];
+        let (verdict, receiver) = watch::channel(at_first || probe.is_null());
+        if let Some(action) = probe.get("httpGet").or(probe.get("tcpSocket")) {
+            let port = each(&container["ports"]).find(|port| port["name"] == action["port"]);
+            let address = format!("{ip}:{}", port.unwrap()["containerPort"]);
+            tokio::spawn(keep_probing(address, probe.clone(), verdict));
+        }
+        Probe(receiver)
+    }
+}
+
+async fn keep_probing(address: String, probe: Value, verdict: watch::Sender<bool>) {
+    // The API server fills in all defaults but the delay.
+    let number = |key: &str| probe[key].as_u64().unwrap_or(0);
+    let seconds = |key| Duration::from_secs(number(key));
+    let mut ticks = interval_at(
+        Instant::now() + seconds("initialDelaySeconds"),
+        seconds("periodSeconds"),
+    );
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let (mut last, mut in_a_row) = (false, 0);
+    while !verdict.is_closed() {
+        ticks.tick().await;
+        let tried = timeout(
+            seconds("timeoutSeconds"),
+            ask(&address, probe["httpGet"]["path"].as_str()),
+        )
+        .await;
+        let passed = matches!(tried, Ok(Ok(true)));
+        in_a_row = if passed == last { in_a_row + 1 } else { 1 };
+        last = passed;
+        if in_a_row
+            >= number(if passed {
+                "successThreshold"
+            } else {
+                "failureThreshold"
+            })
+        {
+            verdict.send_replace(passed);
+        }
+    }
+}
+
+async fn ask(address: &str, path: Option<&str>) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect(address).await?;
+    let Some(path) = path else { return Ok(true) };
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer.split(' ').nth(1) == Some("200"))
+}

@@ -1,0 +1,84 @@
+//! A release of the chart, with Secrets whose keys are named as cert-manager names them.
+
+use super::cluster::Cluster;
+use super::{command, dns, each, shell, text, until};
+use serde_json::Value;
+use std::path::PathBuf;
+
+const SECRETS: &str = "
+kubectl create namespace redoubt
+redoubt certs certs --node 'pods,*.redoubt-journal.redoubt.svc.east.example' \
+    --cell 'pods,*.redoubt-cells.redoubt.svc.east.example,*.orders-pods.redoubt.svc.east.example'
+for pair in node:node-pods cell:cell-pods admin:admin; do
+    dir=certs/${pair#*:}
+    kubectl -n redoubt create secret generic redoubt-${pair%:*}-tls \
+        --from-file ca.crt=$dir/ca.pem,tls.crt=$dir/cert.pem,tls.key=$dir/key.pem
+done";
+const VALUES: &str =
+    "clusterDomain=east.example,tls.keys.ca=ca.crt,tls.keys.cert=tls.crt,tls.keys.key=tls.key";
+
+pub(super) struct Release {
+    pub(super) dir: PathBuf,
+    pub(super) cluster: Cluster,
+}
+
+impl Release {
+    /// Starts a cluster, and makes the Secrets.
+    pub(super) async fn prepare(dir: PathBuf) -> Release {
+        let cluster = Cluster::start(&dir, "east", 1).await;
+        shell(&dir, SECRETS).await;
+        Release { dir, cluster }
+    }
+
+    /// Installs or upgrades the release. `flags` are separated by spaces.
+    pub(super) async fn helm(&self, flags: &str) {
+        let cache = dns::SHORT_CACHE.as_secs();
+        let line = format!(
+            "upgrade --install redoubt packaging/helm/redoubt -n redoubt --set {VALUES},dnsCacheSeconds={cache} {flags}"
+        );
+        // Helm has its own timeout.
+        let ended = command(&self.dir, "helm")
+            .args(line.split_whitespace())
+            .output()
+            .await
+            .unwrap();
+        assert!(
+            ended.status.success(),
+            "helm {line}\n{}",
+            String::from_utf8_lossy(&ended.stderr)
+        );
+    }
+
+    pub(super) async fn redoubt(&self, arguments: &str) -> Result<String, String> {
+        let line = format!("redoubt {arguments}");
+        self.cluster.kubelet.exec("redoubt-admin", &line).await
+    }
+
+    /// Waits until all Pods of a StatefulSet are up to date and ready.
+    pub(super) async fn rolled_out(&self, name: &str) {
+        let is_done = |set: &Value| {
+            let (status, count) = (&set["status"], &set["spec"]["replicas"]);
+            status["observedGeneration"] == set["metadata"]["generation"]
+                && status["currentRevision"] == status["updateRevision"]
+                && [&status["updatedReplicas"], &status["readyReplicas"]] == [count; 2]
+        };
+        let (what, path) = (format!("the roll-out of {name}"), format!("statefulsets/{name}"));
+        self.cluster.admin.until(&what, &path, is_done).await;
+    }
+
+    /// Waits until the only Job has succeeded, and returns its name.
+    pub(super) async fn finished_job(&self) -> String {
+        let jobs = async || {
+            let list = self.cluster.admin.get("jobs").await.unwrap();
+            let state = |job: &Value| {
+                (
+                    text(&job["metadata"]["name"]).to_owned(),
+                    job["status"]["succeeded"] == 1,
+                )
+            };
+            Vec::from_iter(each(&list["items"]).map(state))
+        };
+        let mut jobs = until("the Job's end", jobs, |jobs| matches!(jobs[..], [(_, true)])).await;
+        jobs.remove(0).0
+    }
+}

@@ -58,7 +58,7 @@ async fn its_services_make_a_cluster_with_tls() {
         });
     let engine = Engine::boot(containers.collect());
     // Like the Redis image's entrypoint, this script takes the server's name or only its flags, and adds the image's modules.
-    let entrypoint = "/usr/local/bin/docker-entrypoint.sh";
+    let entrypoint = "/usr/bin/docker-entrypoint.sh";
     let script = format!(
         "#!/bin/sh\n[ $1 != redis-server ] || shift\nexec redis-server \"$@\" --loadmodule {MODULE}\n"
     );

@@ -1,5 +1,6 @@
 //! What the proxy is told at start. Every default stands in `redoubt_types::limits`, with its reason.
 
+mod announced;
 mod open_files;
 
 use crate::upstream::{DEFAULT_USER, Login, Upstream};
@@ -50,7 +51,8 @@ pub struct Config {
     #[arg(long, requires = "tls_listen", env = "REDOUBT_TLS_CLIENT_CA")]
     pub tls_client_ca: Option<PathBuf>,
 
-    /// Whether a client's certificate needs the role `writer`. One that has no role, and that --cluster-ca did not sign, never does.
+    /// Whether a client's certificate needs the role `writer`, or `reader` for Sentinel and stale reads. One that has no role, and that
+    /// --cluster-ca did not sign, never does.
     #[arg(long, value_enum, default_value = "required")]
     pub tls_client_role: ClientRole,
 
@@ -143,6 +145,11 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_SENTINEL")]
     pub sentinel: Option<String>,
 
+    /// Address for Sentinel clients that use TLS, with the certificates of --tls-listen. These clients are told the TLS ports. All cells
+    /// must use the same TLS ports, each on the host that it advertises.
+    #[arg(long, value_name = "HOST:PORT", requires = "tls_listen", value_parser = parse_address)]
+    pub sentinel_tls_listen: Option<String>,
+
     /// The master's name for Sentinel clients.
     #[arg(
         long,
@@ -156,6 +163,10 @@ pub struct Config {
     /// Address for reads from this cell's server while it is a replica. Replies may be out of date by up to --stale-reads-max-ms.
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_STALE_READS")]
     pub stale_reads: Option<String>,
+
+    /// Address for stale reads over TLS, with the certificates of --tls-listen.
+    #[arg(long, value_name = "HOST:PORT", requires = "tls_listen", value_parser = parse_address)]
+    pub stale_reads_tls_listen: Option<String>,
 
     /// Refuse a stale read if the server may be further behind than this.
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = milliseconds(clap::value_parser!(u64).range(50..=60_000)), env = "REDOUBT_STALE_READS_MAX_MS")]
@@ -291,34 +302,10 @@ impl Config {
         self.listen != "none"
     }
 
-    /// Where other cells say that this one speaks Sentinel's protocol: the port of --sentinel, on the host that --advertise names if the
-    /// former is an address for all interfaces.
-    pub fn sentinel_at(&self) -> String {
-        self.announced(self.sentinel.as_deref())
-    }
-
-    /// The address of the stale-reads port for Sentinel clients. Empty if other hosts can't reach it.
-    pub(crate) fn stale_reads_at(&self) -> String {
-        self.announced(self.stale_reads.as_deref().filter(|at| self.is_reachable(at)))
-    }
-
     /// A loopback address counts as reachable only if the journal is on this machine too.
     fn is_reachable(&self, address: &str) -> bool {
         let is_local = |address: &str| is_loopback(host_of(address));
         !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
-    }
-
-    /// Replaces a wildcard host by the host of --advertise.
-    fn announced(&self, listen: Option<&str>) -> String {
-        let Some((host, port)) = listen.and_then(|at| at.rsplit_once(':')) else {
-            return String::new();
-        };
-        let advertised = self.advertise.as_ref().and_then(|at| at.rsplit_once(':'));
-        match (is_for_all(host), advertised) {
-            (false, _) => format!("{host}:{port}"),
-            (true, Some((host, _))) => format!("{host}:{port}"),
-            (true, None) => String::new(),
-        }
     }
 
     /// Where clients of other cells reach this one; `listened` is where it listens.
@@ -491,30 +478,6 @@ mod tests {
                 Config::try_parse_from(["redoubt-proxy", "--endpoints=a:1", flag]).is_err(),
                 "{flag:?}"
             );
-        }
-    }
-
-    #[test]
-    fn a_stale_reads_port_is_announced_only_at_an_address_that_other_hosts_reach() {
-        for (flags, announced) in [
-            ("--endpoints=a:1", ""),
-            ("--endpoints=a:1 --stale-reads=10.0.0.2:6380", "10.0.0.2:6380"),
-            (
-                "--endpoints=a:1 --stale-reads=0.0.0.0:6380 --advertise=b:6379",
-                "b:6380",
-            ),
-            ("--endpoints=a:1 --stale-reads=0.0.0.0:6380", ""),
-            (
-                "--endpoints=a:1 --stale-reads=127.0.0.1:6380 --advertise=b:6379",
-                "",
-            ),
-            (
-                "--endpoints=127.0.0.1:1 --stale-reads=127.0.0.1:6380",
-                "127.0.0.1:6380",
-            ),
-        ] {
-            let config = Config::parse_from(["redoubt-proxy"].into_iter().chain(flags.split(' ')));
-            assert_eq!(config.stale_reads_at(), announced, "{flags}");
         }
     }
 }

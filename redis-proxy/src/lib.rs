@@ -40,6 +40,7 @@ pub mod fuzz;
 
 use cells::health::Health;
 use cells::peer::PeerPort;
+use cells::reader_ports::ReaderPorts;
 use cells::sentinel::Sentinel;
 use cells::stale::StaleReads;
 use client::Options;
@@ -116,6 +117,7 @@ async fn run_until(
     let listener = client::front::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
         .await
         .map_err(|(address, source)| Error::Listen { address, source })?;
+    let readers = ReaderPorts::open(&env, &config, tls.as_ref()).await?;
     register_certificates(&reloads, tls, upstream_net, peer_port.clone());
     let ports = PortOptions {
         connection_rate_max: config.connection_rate_max,
@@ -150,13 +152,13 @@ async fn run_until(
         serving: watched.clone(),
         sessions: Arc::default(),
     };
-    let journal = ClientConfig {
+    let nodes = ClientConfig {
         endpoints: config.endpoints.clone(),
         journal: config.journal.clone(),
         cluster: config.cluster,
     };
-    let journal = Client::new(env.clone(), journal);
-    let stale_readers = config.stale_reads.is_some().then(|| config.take_stale_readers());
+    let journal = Client::new(env.clone(), nodes.clone());
+    let stale_readers = readers.stale_reads.is_some().then(|| config.take_stale_readers());
     let options = Options {
         peer_port,
         ..Options::from(&config)
@@ -172,10 +174,9 @@ async fn run_until(
         token_file: config.metrics_token_file.clone(),
         ports: ports.clone(),
     });
-    let (sentinel, sentinel_at) = (config.sentinel.clone(), config.sentinel_at());
-    let sentinel_master = config.sentinel_master.clone();
+    let (sentinel_master, sentinel_at) = (config.sentinel_master.clone(), config.sentinel_at());
     let name = config.name.clone();
-    let (stale_reads, age_max) = (config.stale_reads.clone(), config.stale_reads_max());
+    let age_max = config.stale_reads_max();
     let (server, replay) = (upstream.clone(), config.replay.clone());
     let cell = Cell::new(
         env.clone(),
@@ -187,47 +188,33 @@ async fn run_until(
         told.sessions.clone(),
     );
     let (_telling, cells) = cell.tell_others();
-    let _sentinel = match sentinel {
-        None => None,
-        Some(at) => {
-            let listener = env.net().listen(&at).await;
-            let listener = listener.map_err(|source| Error::Listen { address: at, source })?;
-            tracing::info!(address = listener.local_addr(), "speaks Sentinel's protocol");
-            let sentinel = Sentinel {
-                env: env.clone(),
-                client: journal.clone(),
-                listener,
-                ports: ports.clone(),
-                name: sentinel_master,
-                own: sentinel_at,
-                whereabouts: cells.whereabouts.clone(),
-            };
-            Some(env.spawn(sentinel.run()))
-        }
-    };
-    let _stale_reads = match stale_reads {
-        None => None,
-        Some(at) => {
-            let listener = env.net().listen(&at).await;
-            let listener = listener.map_err(|source| Error::Listen { address: at, source })?;
-            tracing::info!(
-                address = listener.local_addr(),
-                "answers reads while this cell does not serve"
-            );
-            let reads = StaleReads {
-                env: env.clone(),
-                client: journal.clone(),
-                upstream: server,
-                replay,
-                listener,
-                limits: ports.limits(stale_readers.unwrap_or_default(), 0),
-                age_max,
-                serving: watched.clone(),
-                server: cells.server.clone(),
-            };
-            Some(env.spawn(reads.run()))
-        }
-    };
+    let _sentinel = (!readers.sentinel.is_empty()).then(|| {
+        let sentinel = Sentinel {
+            env: env.clone(),
+            client: journal.clone(),
+            journal: nodes,
+            listeners: readers.sentinel,
+            options: ports.clone(),
+            name: sentinel_master,
+            own: sentinel_at,
+            whereabouts: cells.whereabouts.clone(),
+        };
+        env.spawn(sentinel.run())
+    });
+    let _stale_reads = readers.stale_reads.map(|listener| {
+        let reads = StaleReads {
+            env: env.clone(),
+            client: journal.clone(),
+            upstream: server,
+            replay,
+            listener,
+            limits: ports.limits(stale_readers.unwrap_or_default(), 0),
+            age_max,
+            serving: watched.clone(),
+            server: cells.server.clone(),
+        };
+        env.spawn(reads.run())
+    });
     let health = Health {
         env: env.clone(),
         client: journal,

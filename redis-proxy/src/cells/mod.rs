@@ -6,6 +6,7 @@ pub(crate) mod health;
 pub(crate) mod holder;
 pub mod peer;
 mod port;
+pub(crate) mod reader_ports;
 pub(crate) mod report;
 pub(crate) mod sentinel;
 pub(crate) mod stale;

@@ -36,7 +36,8 @@ pub async fn listen(
         all.push(
             match prepare(
                 config.proxy_protocol,
-                tls.map(|tls| (tls.clone(), roles)),
+                // A client of this port can write.
+                tls.map(|tls| (tls.clone(), roles, Role::Writer)),
                 config.journal.clone(),
             ) {
                 Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
@@ -57,7 +58,11 @@ pub async fn listen(
 }
 
 /// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
-fn prepare(header: bool, tls: Option<(TlsServer, PortRoles)>, journal: JournalName) -> Option<Prepare> {
+pub(crate) fn prepare(
+    header: bool,
+    tls: Option<(TlsServer, PortRoles, Role)>,
+    journal: JournalName,
+) -> Option<Prepare> {
     if !header && tls.is_none() {
         return None;
     }
@@ -68,10 +73,9 @@ fn prepare(header: bool, tls: Option<(TlsServer, PortRoles)>, journal: JournalNa
                 peer = client.to_string();
             }
             let conn = match tls {
-                Some((tls, roles)) => {
+                Some((tls, roles, needed)) => {
                     let (conn, shown) = tls.accept_known(conn).await?;
-                    // A client of this port can write.
-                    roles.check(shown.as_deref(), Role::Writer, journal.as_str())?;
+                    roles.check(shown.as_deref(), needed, journal.as_str())?;
                     conn
                 }
                 None => conn,

@@ -1,268 +1,190 @@
-//! What is answered to commands of Sentinel's protocol. Pure: words in, a reply out.
-//!
-//! Clients ask where their master is, which replicas it has and which other sentinels there are. Nothing is decided by votes of sentinels
-//! here: the journal has decided already, and each cell tells the same.
+//! The replies to `SENTINEL` and `INFO`, with a stock Sentinel's fields in its order. Pure.
 
+use super::topology::DOWN_AFTER;
+use super::view::{Instance, View};
+use super::wire::{Reply, bulk};
 use bytes::Bytes;
-use redoubt_resp::reply::Value;
+use redoubt_types::BootTime;
 
-/// The version of Sentinel whose answers these are.
-const AS_OF: &str = "7.0.0";
+/// The version of Sentinel that these replies follow.
+pub(super) const AS_OF: &str = "7.0.0";
 
-/// An address, as Sentinel's answers have it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct At {
-    pub(super) host: String,
-    pub(super) port: String,
+type Fields = Vec<(&'static str, Reply)>;
+
+/// The facts for one reply.
+pub(super) struct Context<'a> {
+    /// The master's name.
+    pub(super) name: &'a str,
+    /// This Sentinel's run id.
+    pub(super) id: &'a str,
+    pub(super) view: &'a View,
+    pub(super) now: BootTime,
+    pub(super) started: BootTime,
+    /// Open connections.
+    pub(super) clients: usize,
 }
 
-impl At {
-    /// From `host:port`.
-    pub(super) fn of(address: &str) -> Option<At> {
-        let (host, port) = address.rsplit_once(':')?;
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        Some(At {
-            host: host.to_owned(),
-            port: port.to_owned(),
+impl Context<'_> {
+    /// Answers a subcommand that the session knows. `name` is the master that the client asks for.
+    pub(super) fn sentinel(&self, subcommand: &str, name: &[u8]) -> Result<Reply, String> {
+        let (view, is_ours) = (self.view, name == self.name.as_bytes());
+        let master = || view.master.as_ref().map(|master| self.master(master));
+        Ok(match subcommand {
+            "get-master-addr-by-name" => match view.master.as_ref().filter(|_| is_ours) {
+                Some(Instance { address, .. }) => Reply::Array(vec![bulk(&address.host), bulk(address.port)]),
+                None => Reply::NullArray,
+            },
+            "myid" => bulk(self.id),
+            "pending-scripts" => Reply::Array(Vec::new()),
+            "masters" => Reply::Array(master().into_iter().collect()),
+            _ if !is_ours => return Err("ERR No such master with that name".to_owned()),
+            "master" => master().ok_or("ERR No cell has served yet")?,
+            "sentinels" => Reply::Array(
+                view.sentinels
+                    .iter()
+                    .map(|other| self.other_sentinel(other))
+                    .collect(),
+            ),
+            "ckquorum" => {
+                if let Some(why) = &view.no_quorum {
+                    return Err(format!("NOQUORUM {why}"));
+                }
+                let usable = 1 + view.sentinels.iter().filter(|other| !other.is_down()).count();
+                Reply::Simple(format!(
+                    "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+                ))
+            }
+            _ => Reply::Array(
+                view.replicas
+                    .iter()
+                    .map(|replica| self.replica(replica))
+                    .collect(),
+            ),
         })
     }
 
-    fn name(&self) -> String {
-        format!("{}:{}", self.host, self.port)
-    }
-}
-
-/// What there is to tell.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Known {
-    /// What clients call the master.
-    pub(super) name: String,
-    /// Where the cell is that serves, or did last, and under which epoch.
-    pub(super) master: Option<(At, u64)>,
-    /// Replicas, each with what it has acknowledged.
-    pub(super) replicas: Vec<(At, u64)>,
-    /// The other cells' sentinels.
-    pub(super) sentinels: Vec<At>,
-    /// Why no quorum of the journal answers, if so.
-    pub(super) no_quorum: Option<String>,
-}
-
-/// What is answered, or what is to be looked up first.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Answer {
-    Says(Value),
-    /// What a list of replicas or sentinels is made of.
-    Asks,
-}
-
-fn bulk(text: impl Into<String>) -> Value {
-    Value::Bulk(Bytes::from(text.into()))
-}
-
-fn error(text: impl Into<String>) -> Value {
-    Value::Error(Bytes::from(text.into()))
-}
-
-fn simple(text: &'static str) -> Value {
-    Value::Simple(Bytes::from_static(text.as_bytes()))
-}
-
-/// Names and values.
-fn fields(fields: Vec<(&str, String)>) -> Value {
-    let pairs = fields.into_iter().map(|(name, value)| (bulk(name), bulk(value)));
-    Value::Map(pairs.collect())
-}
-
-/// What every entry of Sentinel's lists begins with.
-fn instance(name: String, at: &At, flags: &str) -> Vec<(&'static str, String)> {
-    vec![
-        ("name", name),
-        ("ip", at.host.clone()),
-        ("port", at.port.clone()),
-        ("runid", String::new()),
-        ("flags", flags.to_owned()),
-        ("link-pending-commands", "0".into()),
-        ("link-refcount", "1".into()),
-        ("last-ping-sent", "0".into()),
-        ("last-ok-ping-reply", "0".into()),
-        ("last-ping-reply", "0".into()),
-        ("down-after-milliseconds", "0".into()),
-    ]
-}
-
-impl Known {
-    fn master_entry(&self) -> Option<Value> {
-        let (at, epoch) = self.master.as_ref()?;
-        let mut entry = instance(self.name.clone(), at, "master");
-        entry.extend([
-            ("info-refresh", "0".to_owned()),
-            ("role-reported", "master".into()),
-            ("role-reported-time", "0".into()),
-            ("config-epoch", epoch.to_string()),
-            ("num-slaves", self.replicas.len().to_string()),
-            ("num-other-sentinels", self.sentinels.len().to_string()),
-            ("quorum", "1".into()),
-            ("failover-timeout", "0".into()),
-            ("parallel-syncs", "1".into()),
-        ]);
-        Some(fields(entry))
+    fn milliseconds_since(&self, time: BootTime) -> Reply {
+        bulk(self.now.since(time).as_millis())
     }
 
-    fn replica_entries(&self) -> Value {
-        let master = self.master.clone().unwrap_or_default().0;
-        let entry = |(at, offset): &(At, u64)| {
-            let mut entry = instance(at.name(), at, "slave");
-            entry.extend([
-                ("info-refresh", "0".to_owned()),
-                ("role-reported", "slave".into()),
-                ("master-link-down-time", "0".into()),
-                ("master-link-status", "ok".into()),
-                ("master-host", master.host.clone()),
-                ("master-port", master.port.clone()),
-                ("slave-priority", "100".into()),
-                ("slave-repl-offset", offset.to_string()),
-            ]);
-            fields(entry)
+    /// The fields that every entry begins with.
+    fn instance(
+        &self,
+        name: String,
+        instance: &Instance,
+        role: &str,
+        odown_since: Option<BootTime>,
+    ) -> Fields {
+        let flags = match (instance.is_down(), odown_since) {
+            (false, _) => role.to_owned(),
+            (true, None) => format!("s_down,{role},disconnected"),
+            (true, Some(_)) => format!("s_down,o_down,{role},disconnected"),
         };
-        Value::Array(self.replicas.iter().map(entry).collect())
-    }
-
-    fn sentinel_entries(&self) -> Value {
-        let entry = |at: &At| fields(instance(at.name(), at, "sentinel"));
-        Value::Array(self.sentinels.iter().map(entry).collect())
-    }
-
-    /// The answer to a command; `looked_up` once the lists are those of now.
-    pub(super) fn answer(&self, command: &[String], looked_up: bool) -> Answer {
-        let word = |i: usize| command.get(i).map(|w| w.to_ascii_lowercase()).unwrap_or_default();
-        let says = Answer::Says;
-        match &*word(0) {
-            "ping" => says(simple("PONG")),
-            "sentinel" => self.sentinel(&word(1), command.get(2), looked_up),
-            "hello" if !matches!(&*word(1), "" | "2" | "3") => {
-                says(error("NOPROTO unsupported protocol version"))
-            }
-            "hello" => says(Value::Map(vec![
-                (bulk("server"), bulk("redis")),
-                (bulk("version"), bulk(AS_OF)),
-                (bulk("proto"), Value::Int(if word(1) == "3" { 3 } else { 2 })),
-                (bulk("id"), Value::Int(1)),
-                (bulk("mode"), bulk("sentinel")),
-                (bulk("role"), bulk("sentinel")),
-                (bulk("modules"), Value::Array(Vec::new())),
-            ])),
-            // Clients introduce themselves; there is nothing that a password would guard.
-            "auth" | "client" | "select" | "quit" | "readonly" => says(simple("OK")),
-            "command" => says(Value::Array(Vec::new())),
-            "role" => says(Value::Array(vec![
-                bulk("sentinel"),
-                Value::Array(vec![bulk(self.name.clone())]),
-            ])),
-            "info" if !looked_up => Answer::Asks,
-            "info" => {
-                let address = self.master.as_ref().map(|(at, _)| at.name()).unwrap_or_default();
-                says(bulk(format!(
-                    "# Server\r\nredis_mode:sentinel\r\n# Sentinel\r\nsentinel_masters:1\r\nmaster0:name={},status={},address={address},slaves={},sentinels={}\r\n",
-                    self.name,
-                    if self.master.is_some() { "ok" } else { "odown" },
-                    self.replicas.len(),
-                    self.sentinels.len() + 1,
-                )))
-            }
-            other => says(error(format!("ERR unknown command '{other}'"))),
+        let silence = self.milliseconds_since(instance.last_up);
+        let mut fields = vec![
+            ("name", bulk(name)),
+            ("ip", bulk(&instance.address.host)),
+            ("port", bulk(instance.address.port)),
+            ("runid", bulk(&instance.run_id)),
+            ("flags", bulk(flags)),
+            ("link-pending-commands", bulk(0)),
+            ("link-refcount", bulk(1)),
+            ("last-ping-sent", bulk(0)),
+            ("last-ok-ping-reply", silence.clone()),
+            ("last-ping-reply", silence.clone()),
+        ];
+        for (field, since) in [("s-down-time", instance.down_since), ("o-down-time", odown_since)] {
+            fields.extend(since.map(|since| (field, self.milliseconds_since(since))));
         }
+        fields.push(("down-after-milliseconds", bulk(DOWN_AFTER.as_millis())));
+        match role {
+            "sentinel" => fields.push(("last-hello-message", silence)),
+            _ => fields.extend([
+                ("info-refresh", silence),
+                ("role-reported", bulk(role)),
+                ("role-reported-time", bulk(0)),
+            ]),
+        }
+        fields
     }
 
-    fn sentinel(&self, what: &str, name: Option<&String>, looked_up: bool) -> Answer {
-        let is_ours = name.is_some_and(|name| *name == self.name);
-        let unknown = || Answer::Says(error("ERR No such master with that name"));
-        let needs_lists = !matches!(what, "get-master-addr-by-name" | "myid");
-        match what {
-            "get-master-addr-by-name" => Answer::Says(match &self.master {
-                Some((at, _)) if is_ours => Value::Array(vec![bulk(at.host.clone()), bulk(at.port.clone())]),
-                _ => Value::Null,
-            }),
-            "myid" => Answer::Says(bulk("0".repeat(40))),
-            _ if needs_lists && !looked_up => Answer::Asks,
-            "masters" => Answer::Says(Value::Array(self.master_entry().into_iter().collect())),
-            "master" | "replicas" | "slaves" | "sentinels" | "ckquorum" if !is_ours => unknown(),
-            "master" => Answer::Says(
-                self.master_entry()
-                    .unwrap_or_else(|| error("ERR No cell has served yet")),
+    fn master(&self, master: &Instance) -> Reply {
+        let mut fields = self.instance(self.name.to_owned(), master, "master", self.view.odown_since);
+        fields.extend([
+            ("config-epoch", bulk(self.view.epoch)),
+            ("num-slaves", bulk(self.view.replicas.len())),
+            ("num-other-sentinels", bulk(self.view.sentinels.len())),
+            ("quorum", bulk(1)),
+            ("failover-timeout", bulk(0)),
+            ("parallel-syncs", bulk(1)),
+        ]);
+        Reply::Map(fields)
+    }
+
+    fn replica(&self, replica: &Instance) -> Reply {
+        let master = self.view.master.as_ref().map(|master| &master.address);
+        let down_time = self.milliseconds_since(replica.down_since.unwrap_or(self.now));
+        let mut fields = self.instance(replica.address.to_string(), replica, "slave", None);
+        fields.extend([
+            ("master-link-down-time", down_time),
+            (
+                "master-link-status",
+                bulk(if replica.is_down() { "err" } else { "ok" }),
             ),
-            "replicas" | "slaves" => Answer::Says(self.replica_entries()),
-            "sentinels" => Answer::Says(self.sentinel_entries()),
-            "ckquorum" => Answer::Says(match &self.no_quorum {
-                None => bulk(format!(
-                    "OK {} usable Sentinels. Quorum and failover authorization can be reached",
-                    self.sentinels.len() + 1
-                )),
-                Some(why) => error(format!("NOQUORUM {why}")),
-            }),
-            other => Answer::Says(error(format!(
-                "ERR unknown subcommand '{other}': cells change by `redoubt failover`, and their settings are the journal's"
-            ))),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn known() -> Known {
-        Known {
-            name: "mymaster".into(),
-            master: Some((At::of("10.0.0.1:6379").unwrap(), 7)),
-            replicas: vec![(At::of("[::1]:6380").unwrap(), 99)],
-            sentinels: vec![At::of("10.0.0.2:26379").unwrap()],
-            no_quorum: None,
-        }
+            ("master-host", bulk(master.map_or("?", |master| &master.host))),
+            ("master-port", bulk(master.map_or(0, |master| master.port))),
+            ("slave-priority", bulk(100)),
+            ("slave-repl-offset", bulk(replica.offset)),
+            ("replica-announced", bulk(1)),
+        ]);
+        Reply::Map(fields)
     }
 
-    fn ask(known: &Known, line: &str) -> Value {
-        let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        match known.answer(&command, true) {
-            Answer::Says(value) => value,
-            Answer::Asks => panic!("{line} asks again"),
-        }
+    fn other_sentinel(&self, other: &Instance) -> Reply {
+        let mut fields = self.instance(other.run_id.clone(), other, "sentinel", None);
+        fields.extend([("voted-leader", bulk("?")), ("voted-leader-epoch", bulk(0))]);
+        Reply::Map(fields)
     }
 
-    #[test]
-    fn a_client_learns_where_its_master_is() {
-        let known = known();
-        let address = ask(&known, "SENTINEL get-master-addr-by-name mymaster");
-        assert_eq!(address, Value::Array(vec![bulk("10.0.0.1"), bulk("6379")]));
-        assert_eq!(ask(&known, "sentinel get-master-addr-by-name other"), Value::Null);
-        let masters = ask(&known, "SENTINEL MASTERS");
-        let master = &masters.as_array().unwrap()[0];
-        assert_eq!(master.field("flags"), Some(&bulk("master")));
-        assert_eq!(master.field("num-other-sentinels"), Some(&bulk("1")));
-        let replicas = ask(&known, "SENTINEL replicas mymaster");
-        let replica = &replicas.as_array().unwrap()[0];
-        assert_eq!(
-            (replica.field("ip"), replica.field("port")),
-            (Some(&bulk("::1")), Some(&bulk("6380")))
-        );
-        assert!(
-            ask(&known, "SENTINEL ckquorum mymaster")
-                .as_str()
-                .unwrap()
-                .starts_with("OK 2")
-        );
-        assert!(
-            ask(&known, "SENTINEL failover mymaster")
-                .as_error()
-                .unwrap()
-                .contains("redoubt failover")
-        );
-        assert_eq!(ask(&known, "HELLO 3").field("proto"), Some(&Value::Int(3)));
-        assert!(ask(&known, "HELLO 4").as_error().unwrap().starts_with("NOPROTO"));
-    }
-
-    #[test]
-    fn what_takes_a_question_is_asked_first() {
-        let command = ["SENTINEL".to_owned(), "masters".to_owned()];
-        assert_eq!(known().answer(&command, false), Answer::Asks);
+    /// The text of `INFO`, for the `wanted` sections.
+    pub(super) fn info(&self, wanted: &[Bytes]) -> String {
+        let view = self.view;
+        let status = match &view.master {
+            Some(master) if !master.is_down() => "ok",
+            Some(_) if view.odown_since.is_none() => "sdown",
+            _ => "odown",
+        };
+        let address = view.master.as_ref().map(|master| &master.address);
+        let address = address.map_or_else(String::new, |at| format!("{}:{}", at.host, at.port));
+        let (id, name, uptime) = (self.id, self.name, self.now.since(self.started).as_secs());
+        let (replicas, sentinels) = (view.replicas.len(), view.sentinels.len() + 1);
+        let sections = [
+            (
+                "Server",
+                format!(
+                    "redis_version:{AS_OF}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\nuptime_in_seconds:{uptime}"
+                ),
+            ),
+            ("Clients", format!("connected_clients:{}", self.clients)),
+            (
+                "Sentinel",
+                format!(
+                    "sentinel_masters:1\r\nsentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n\
+                     sentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n\
+                     master0:name={name},status={status},address={address},slaves={replicas},sentinels={sentinels}"
+                ),
+            ),
+        ];
+        let asks_for = |section: &str| {
+            wanted
+                .iter()
+                .any(|word| word.eq_ignore_ascii_case(section.as_bytes()))
+        };
+        let wants_all = wanted.is_empty() || ["all", "default", "everything"].into_iter().any(asks_for);
+        let sections = sections.iter().filter(|(title, _)| wants_all || asks_for(title));
+        let sections: Vec<_> = sections
+            .map(|(title, lines)| format!("# {title}\r\n{lines}\r\n"))
+            .collect();
+        sections.join("\r\n")
     }
 }

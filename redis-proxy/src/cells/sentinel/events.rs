@@ -1,0 +1,102 @@
+//! The messages that a stock Sentinel publishes for a change, in its format and order. Pure.
+//!
+//! The events are the difference between two views. So a slow subscriber needs no queue: it skips the states in between.
+
+use super::view::{Instance, View};
+
+/// A message, and its channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Event {
+    pub(super) channel: &'static str,
+    pub(super) message: String,
+}
+
+/// The events that lead from `old` to `new`, for the master called `name`.
+pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
+    let Some(master) = &new.master else {
+        return Vec::new();
+    };
+    let mut events = Events(Vec::new());
+    let describe = |master: &Instance| format!("master {name} {}", master.address.words());
+    let flags = |view: &View| {
+        let is_down = view.master.as_ref().is_some_and(Instance::is_down);
+        (is_down, view.odown_since.is_some())
+    };
+    let (mut old_flags, mut old_replicas, mut old_sentinels) =
+        (flags(old), &old.replicas[..], &old.sentinels[..]);
+    match &old.master {
+        None => (old_replicas, old_sentinels) = (&[], &[]),
+        Some(former) if former.address != master.address => {
+            // node-redis does not subscribe to `+switch-master`. It relies on the `+slave` events, or else on these.
+            if new.replicas.is_empty() {
+                events.master(describe(former), old_flags, (true, true));
+            }
+            let (from, to) = (former.address.words(), master.address.words());
+            events.add("+switch-master", format!("{name} {from} {to}"));
+            // A Sentinel announces all replicas again after a switch.
+            (old_flags, old_replicas) = ((false, false), &[]);
+        }
+        Some(_) => {}
+    }
+    events.master(describe(master), old_flags, flags(new));
+    let of_master = format!("@ {name} {}", master.address.words());
+    events.peers("+slave", old_replicas, &new.replicas, |replica| {
+        format!(
+            "slave {} {} {of_master}",
+            replica.address,
+            replica.address.words()
+        )
+    });
+    events.peers("+sentinel", old_sentinels, &new.sentinels, |sentinel| {
+        format!(
+            "sentinel {} {} {of_master}",
+            sentinel.run_id,
+            sentinel.address.words()
+        )
+    });
+    events.0
+}
+
+struct Events(Vec<Event>);
+
+impl Events {
+    fn add(&mut self, channel: &'static str, message: String) {
+        self.0.push(Event { channel, message });
+    }
+
+    fn sdown(&mut self, instance: String, was_down: bool, is_down: bool) {
+        if was_down != is_down {
+            self.add(if is_down { "+sdown" } else { "-sdown" }, instance);
+        }
+    }
+
+    /// Each pair says whether the master is `s_down`, and whether it is `o_down`.
+    fn master(&mut self, master: String, old: (bool, bool), new: (bool, bool)) {
+        self.sdown(master.clone(), old.0, new.0);
+        match (old.1, new.1) {
+            (false, true) => self.add("+odown", format!("{master} #quorum 1/1")),
+            (true, false) => self.add("-odown", master),
+            _ => {}
+        }
+    }
+
+    fn peers(
+        &mut self,
+        added: &'static str,
+        old: &[Instance],
+        new: &[Instance],
+        describe: impl Fn(&Instance) -> String,
+    ) {
+        for peer in new {
+            let before = old.iter().find(|old| old.address == peer.address);
+            if before.is_none() {
+                self.add(added, describe(peer));
+            }
+            self.sdown(
+                describe(peer),
+                before.is_some_and(Instance::is_down),
+                peer.is_down(),
+            );
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The patterns of `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^a]` and `\`, as Redis reads them. node-redis subscribes to `[-+]sdown`.
+
+/// Whether `pattern` matches all of `text`. The time is at most the product of both lengths.
+pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+    // The pattern after the last star, and the text that the star has not taken.
+    let mut retry: Option<(&[u8], &[u8])> = None;
+    loop {
+        if let [b'*', rest @ ..] = pattern {
+            (pattern, retry) = (rest, Some((rest, text)));
+            continue;
+        }
+        let [byte, after @ ..] = text else {
+            return pattern.is_empty();
+        };
+        if let Some(rest) = take_one(pattern, *byte) {
+            (pattern, text) = (rest, after);
+        } else if let Some((rest, [_, after @ ..])) = retry {
+            (pattern, text, retry) = (rest, after, Some((rest, after)));
+        } else {
+            return false;
+        }
+    }
+}
+
+/// Returns the rest of the pattern if its first element matches `byte`.
+fn take_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+    match pattern {
+        [] => None,
+        [b'?', rest @ ..] => Some(rest),
+        [b'[', b'^', class @ ..] => take_class(class, byte, false),
+        [b'[', class @ ..] => take_class(class, byte, true),
+        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte).then_some(rest),
+    }
+}
+
+/// A class without `]` ends with the pattern.
+fn take_class(mut class: &[u8], byte: u8, must_contain: bool) -> Option<&[u8]> {
+    let mut contains = false;
+    loop {
+        let (from, to, rest) = match class {
+            [b'\\', literal, rest @ ..] => (literal, literal, rest),
+            [b']', rest @ ..] | rest @ [] => return (contains == must_contain).then_some(rest),
+            [from, b'-', to, rest @ ..] => (from.min(to), from.max(to), rest),
+            [literal, rest @ ..] => (literal, literal, rest),
+        };
+        contains |= (*from..=*to).contains(&byte);
+        class = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_as_in_redis() {
+        let yes = [
+            "*",
+            "+sdown",
+            "[-+]sdown",
+            "?s*n",
+            "**d*w**",
+            "[^-]sdown",
+            "+[t-r]down",
+            r"\+sdown",
+            "+sdow[n",
+        ];
+        for pattern in yes {
+            assert!(matches(pattern.as_bytes(), b"+sdown"), "{pattern}");
+        }
+        for pattern in [
+            "", "sdown", "-*", "+sdown?", "[^+]*", "*o", r"\*", "[]sdown", "+s*s*",
+        ] {
+            assert!(!matches(pattern.as_bytes(), b"+sdown"), "{pattern}");
+        }
+        let many_stars = "*a".repeat(4000) + "b";
+        assert!(!matches(many_stars.as_bytes(), &[b'a'; 64]));
+    }
+}

@@ -1,0 +1,264 @@
+//! Decides which instances exist, and which are down. Pure: the caller passes the journal's answers and the time.
+//!
+//! The Sentinels don't vote. The master is the journal's writer. It is `s_down` once this cell has not seen it serve for [`DOWN_AFTER`],
+//! and also `o_down` if the journal's leader confirms that no cell serves.
+//!
+//! A replica is a standby's stale-reads port. It is never a server's own address: a client there would bypass the hold once the server
+//! is promoted (H27). It is up only while the standby has caught up and could take over (H29).
+
+#[cfg(test)]
+pub(super) mod tests;
+
+use super::view::{Address, Instance, Ports, View, run_id_of};
+use crate::cells::report::REPORT_LIFE;
+use redoubt_client::{Cell, Writer};
+use redoubt_types::{BootTime, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long no cell may serve before the master counts as down. A handover or an election is shorter.
+pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
+/// How long a port stays listed after its last report. The leader forgets a cell after the same time.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+
+/// One confirmed answer of the journal's leader.
+#[derive(Clone, Debug)]
+pub(super) struct Census {
+    pub(super) leader: NodeId,
+    pub(super) writer: Writer,
+    /// Each cell's last report, and its age.
+    pub(super) cells: Vec<(Cell, Duration)>,
+}
+
+#[derive(Debug)]
+struct Master {
+    instance: Instance,
+    /// The cell's address, as the cell reports it.
+    cell: String,
+    epoch: u64,
+    /// Since when no poll has shown a cell that serves.
+    doubted_since: Option<BootTime>,
+    odown_since: Option<BootTime>,
+}
+
+/// A cell's stale-reads port or Sentinel port.
+#[derive(Debug)]
+struct Peer {
+    instance: Instance,
+    /// The cell's address, as the cell reports it.
+    cell: String,
+    /// When the cell last reported this port.
+    reported: BootTime,
+}
+
+impl Peer {
+    fn mark_down(&mut self, now: BootTime) {
+        self.instance.down_since.get_or_insert(now);
+    }
+}
+
+/// The ports of one kind.
+#[derive(Debug, Default)]
+struct Peers(BTreeMap<Address, Peer>);
+
+impl Peers {
+    /// Records that `cell` has reported `port`. A new port is up.
+    fn record(&mut self, port: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
+        let address = Address::parse(port)?;
+        let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
+            instance: Instance {
+                address,
+                run_id: run_id_of(port),
+                offset: 0,
+                last_up: now,
+                down_since: None,
+            },
+            cell: String::new(),
+            reported: now,
+        });
+        (peer.cell, peer.reported) = (cell.address.clone(), now);
+        Some(peer)
+    }
+
+    fn knows(&self, port: &str) -> bool {
+        Address::parse(port).is_some_and(|address| self.0.contains_key(&address))
+    }
+
+    /// Marks the ports that `fresh` lacks as down, and forgets old ones. Unless `is_complete`, a silent cell keeps its state.
+    fn expire(&mut self, fresh: &[&Cell], port_of: fn(&Cell) -> &str, is_complete: bool, now: BootTime) {
+        self.0.retain(|address, peer| {
+            let has_port = |cell: &&Cell| Address::parse(port_of(cell)).as_ref() == Some(address);
+            let has_reported = fresh.iter().any(|cell| cell.address == peer.cell);
+            if fresh.iter().any(has_port) || !(is_complete || has_reported) {
+                return true;
+            }
+            peer.mark_down(now);
+            now.since(peer.reported) < FORGET_AFTER
+        });
+    }
+}
+
+/// This cell's knowledge of all cells.
+#[derive(Debug)]
+pub(super) struct Topology {
+    /// This Sentinel's address in the reports.
+    own: String,
+    master: Option<Master>,
+    replicas: Peers,
+    sentinels: Peers,
+    /// The leader that has answered every poll since this time.
+    leader: Option<(NodeId, BootTime)>,
+    /// Since when every poll has failed.
+    failing_since: Option<BootTime>,
+    no_quorum: Option<String>,
+}
+
+impl Topology {
+    pub(super) fn new(own: String) -> Self {
+        Topology {
+            own,
+            master: None,
+            replicas: Peers::default(),
+            sentinels: Peers::default(),
+            leader: None,
+            failing_since: None,
+            no_quorum: Some("no journal node has answered yet".to_owned()),
+        }
+    }
+
+    /// Takes the newest writer. `None` means that the journal was deleted, and a cell of another journal may take any address.
+    pub(super) fn hear_writer(&mut self, writer: Option<&Writer>, now: BootTime) {
+        let Some(writer) = writer else {
+            if self.master.take().is_some() {
+                (self.replicas, self.sentinels) = Default::default();
+            }
+            return;
+        };
+        if writer.serves()
+            && let (Some(cell), Some(session)) = (&writer.holder_address, &writer.session)
+            && let Some(address) = Address::parse(cell)
+            && self
+                .master
+                .as_ref()
+                .is_none_or(|old| old.epoch < session.epoch.get())
+        {
+            self.master = Some(Master {
+                instance: Instance {
+                    address,
+                    run_id: session.run_id.to_string(),
+                    offset: 0,
+                    last_up: now,
+                    down_since: None,
+                },
+                cell: cell.clone(),
+                epoch: session.epoch.get(),
+                doubted_since: None,
+                odown_since: None,
+            });
+            // The view hides this port until the next switch. It is down then, until its cell has caught up.
+            let own_port = self.replicas.0.values_mut().filter(|peer| peer.cell == *cell);
+            own_port.for_each(|peer| peer.mark_down(now));
+        }
+    }
+
+    /// Takes the result of a poll.
+    pub(super) fn hear_census(&mut self, census: &Census, now: BootTime) {
+        (self.failing_since, self.no_quorum) = (None, None);
+        self.hear_writer(Some(&census.writer), now);
+        self.judge_master(&census.writer, now);
+
+        let same_leader = self.leader.filter(|(leader, _)| *leader == census.leader);
+        let (_, since) = *self.leader.insert(same_leader.unwrap_or((census.leader, now)));
+        // A new leader has not heard of every cell yet.
+        let is_complete = now.since(since) >= REPORT_LIFE;
+        let fresh = census.cells.iter().filter(|(_, age)| *age < REPORT_LIFE);
+        let fresh: Vec<&Cell> = fresh.map(|(cell, _)| cell).collect();
+        for cell in &fresh {
+            self.judge_replica(cell, &census.writer, now);
+            if cell.sentinel != self.own
+                && let Some(peer) = self.sentinels.record(&cell.sentinel, cell, now)
+            {
+                (peer.instance.last_up, peer.instance.down_since) = (now, None);
+            }
+        }
+        self.replicas
+            .expire(&fresh, |cell| &cell.stale_reads, is_complete, now);
+        self.sentinels
+            .expire(&fresh, |cell| &cell.sentinel, is_complete, now);
+    }
+
+    fn judge_master(&mut self, writer: &Writer, now: BootTime) {
+        let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
+        // A poll may be older than the last push.
+        let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
+            return;
+        };
+        if master.epoch == epoch && writer.serves() && writer.lease_remaining != Some(Duration::ZERO) {
+            (master.instance.last_up, master.instance.down_since) = (now, None);
+            (master.doubted_since, master.odown_since) = (None, None);
+        } else if now.since(*master.doubted_since.get_or_insert(now)) >= DOWN_AFTER {
+            master.instance.down_since.get_or_insert(now);
+            master.odown_since.get_or_insert(now);
+        }
+    }
+
+    fn judge_replica(&mut self, cell: &Cell, writer: &Writer, now: BootTime) {
+        let is_master = self
+            .master
+            .as_ref()
+            .is_some_and(|master| master.cell == cell.address);
+        // A former master's last report says that it is fit.
+        let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
+        let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
+        let is_up = cell.unfit.is_empty() && !is_master && !was_master;
+        // A standby is first listed when it is up. A standby that takes over keeps its state until the switch.
+        let may_be_new = is_master || (is_up && !takes_over);
+        if (may_be_new || self.replicas.knows(&cell.stale_reads))
+            && let Some(peer) = self.replicas.record(&cell.stale_reads, cell, now)
+            && !takes_over
+        {
+            peer.instance.offset = cell.offset.get();
+            match is_up {
+                true => (peer.instance.last_up, peer.instance.down_since) = (now, None),
+                false => peer.mark_down(now),
+            }
+        }
+    }
+
+    /// Takes note that the poll which began at `asked` has failed.
+    pub(super) fn miss_census(&mut self, why: String, asked: BootTime, now: BootTime) {
+        self.leader = None;
+        let has_lasted = now.since(*self.failing_since.get_or_insert(asked)) >= DOWN_AFTER;
+        if has_lasted || self.no_quorum.is_some() {
+            self.no_quorum = Some(why);
+        }
+        if has_lasted {
+            // Without a quorum the master holds its replies, and the standbys refuse reads. The other Sentinels may know better,
+            // so they stay up.
+            if let Some(master) = &mut self.master {
+                master.instance.down_since.get_or_insert(now);
+            }
+            self.replicas.0.values_mut().for_each(|peer| peer.mark_down(now));
+        }
+    }
+
+    /// The topology for a client that is told these ports.
+    pub(super) fn view(&self, ports: &Ports) -> View {
+        let master = self.master.as_ref();
+        let is_standby = |peer: &&Peer| master.is_none_or(|master| master.cell != peer.cell);
+        let replicas = self.replicas.0.values().filter(is_standby);
+        let sentinels = self.sentinels.0.values();
+        View {
+            master: master.and_then(|master| ports.master.apply(&master.instance)),
+            epoch: master.map_or(0, |master| master.epoch),
+            odown_since: master.and_then(|master| master.odown_since),
+            replicas: replicas
+                .filter_map(|peer| ports.replica.apply(&peer.instance))
+                .collect(),
+            sentinels: sentinels
+                .filter_map(|peer| ports.sentinel.apply(&peer.instance))
+                .collect(),
+            no_quorum: self.no_quorum.clone(),
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Histories of cells, with the events that a subscriber hears. Cell `n` is on host `n`. Its ports are 1 for clients, 2 for stale
+//! reads and 3 for the Sentinel. This Sentinel is cell `a`'s.
+
+use super::super::events::between;
+use super::super::view::Port;
+use super::*;
+use redoubt_client::{Session, Upstream};
+use redoubt_types::{Epoch, HolderId, Offset, WallTime};
+
+pub(in super::super) fn cell(host: char) -> Cell {
+    Cell {
+        name: host.to_string(),
+        holder: HolderId::new(host.into()).unwrap(),
+        address: format!("{host}:1"),
+        offset: Offset::new(99),
+        unfit: String::new(),
+        server: String::new(),
+        settings: Vec::new(),
+        sentinel: format!("{host}:3"),
+        stale_reads: format!("{host}:2"),
+        warnings: Vec::new(),
+        upstream: None,
+    }
+}
+
+fn writer(epoch: u64, host: char) -> Writer {
+    Writer {
+        epoch: Epoch::new(epoch),
+        holder: Some(cell(host).holder),
+        holder_name: host.to_string(),
+        lease: Duration::from_secs(1),
+        released: false,
+        session: Some(Session {
+            epoch: Epoch::new(epoch).unwrap(),
+            run_id: "1".repeat(40).parse().unwrap(),
+            at: Offset::ZERO,
+            server: String::new(),
+        }),
+        lease_remaining: Some(Duration::from_secs(1)),
+        renewed_wall: WallTime::default(),
+        holder_address: Some(cell(host).address),
+        since: WallTime::default(),
+    }
+}
+
+pub(in super::super) struct History {
+    pub(in super::super) topology: Topology,
+    pub(in super::super) census: Census,
+    pub(in super::super) now: BootTime,
+    ports: Ports,
+}
+
+impl History {
+    /// Cell `a` has served for a while, and `b` stands by.
+    pub(in super::super) fn new() -> History {
+        let mut history = History {
+            topology: Topology::new("a:3".to_owned()),
+            census: Census {
+                leader: NodeId::new(1).unwrap(),
+                writer: writer(1, 'a'),
+                cells: vec![(cell('a'), Duration::ZERO), (cell('b'), Duration::ZERO)],
+            },
+            now: BootTime::default(),
+            ports: Ports::AS_REPORTED,
+        };
+        let first = [
+            "+slave slave b:2 b 2 @ m a 1",
+            "+sentinel sentinel ID b 3 @ m a 1",
+        ];
+        assert_eq!(history.poll(0), first);
+        assert_eq!(history.poll(10), NOTHING);
+        history
+    }
+
+    fn after(&mut self, seconds: u64, change: impl FnOnce(&mut Topology, &Census, BootTime)) -> Vec<String> {
+        let old = self.topology.view(&self.ports);
+        self.now = self.now.plus(Duration::from_secs(seconds));
+        change(&mut self.topology, &self.census, self.now);
+        let new = self.topology.view(&self.ports);
+        let events = between("m", &old, &new);
+        assert!(
+            events.is_empty() || !old.has_same_states(&new),
+            "subscribers would not wake"
+        );
+        let lines = events
+            .iter()
+            .map(|event| format!("{} {}", event.channel, event.message));
+        lines.map(|line| line.replace(&run_id_of("b:3"), "ID")).collect()
+    }
+
+    pub(in super::super) fn poll(&mut self, seconds: u64) -> Vec<String> {
+        self.after(seconds, |topology, census, now| topology.hear_census(census, now))
+    }
+
+    pub(in super::super) fn fail(&mut self, seconds: u64) -> Vec<String> {
+        self.after(seconds, |topology, _, now| {
+            topology.miss_census("silence".to_owned(), now, now)
+        })
+    }
+
+    fn push(&mut self, writer: Writer) -> Vec<String> {
+        self.after(0, |topology, _, now| topology.hear_writer(Some(&writer), now))
+    }
+}
+
+const NOTHING: [&str; 0] = [];
+
+#[test]
+fn after_a_handover_the_former_master_is_a_replica_that_is_down_until_it_has_caught_up() {
+    let mut history = History::new();
+    history.census.cells[0].0.upstream = Some(Upstream {
+        address: "a:9".to_owned(),
+        is_tls: false,
+        network: Default::default(),
+        cell_host: String::new(),
+        is_master: true,
+    });
+    history.census.writer.released = true;
+    assert_eq!(history.poll(1), NOTHING);
+    history.census.writer = Writer {
+        session: None,
+        ..writer(2, 'b')
+    };
+    assert_eq!(history.poll(1), NOTHING);
+    let switch = [
+        "+switch-master m a 1 b 1",
+        "+slave slave a:2 a 2 @ m b 1",
+        "+sdown slave a:2 a 2 @ m b 1",
+    ];
+    assert_eq!(history.push(writer(2, 'b')), switch);
+    history.census.writer = writer(1, 'a');
+    assert_eq!(history.poll(0), NOTHING, "the poll is older than the push");
+    history.census.writer = writer(2, 'b');
+    assert_eq!(history.poll(1), NOTHING, "the last report is a master's");
+    history.census.cells[0].0 = cell('a');
+    assert_eq!(history.poll(1), ["-sdown slave a:2 a 2 @ m b 1"]);
+}
+
+#[test]
+fn a_switch_without_replicas_has_an_event_that_node_redis_subscribes_to() {
+    let mut history = History::new();
+    history.ports.replica = Port::Absent;
+    let events = [
+        "+sdown master m a 1",
+        "+odown master m a 1 #quorum 1/1",
+        "+switch-master m a 1 b 1",
+    ];
+    assert_eq!(history.push(writer(2, 'b')), events);
+}
+
+#[test]
+fn a_silent_cell_is_down_until_it_returns_and_is_forgotten_after_a_minute() {
+    let mut history = History::new();
+    let peers = ["slave b:2 b 2 @ m a 1", "sentinel ID b 3 @ m a 1"];
+    history.census.cells[1].1 = REPORT_LIFE;
+    assert_eq!(history.poll(1), peers.map(|peer| format!("+sdown {peer}")));
+    history.census.cells[1].1 = Duration::ZERO;
+    assert_eq!(history.poll(1), peers.map(|peer| format!("-sdown {peer}")));
+    history.census.cells.pop();
+    assert_eq!(history.poll(59).len(), 2);
+    assert_eq!(history.poll(1), NOTHING);
+    let view = history.topology.view(&Ports::AS_REPORTED);
+    assert!(view.replicas.is_empty() && view.sentinels.is_empty());
+}
+
+#[test]
+fn h29_a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
+    let unfit: fn(&mut Cell) = |cell| cell.unfit = Cell::LOADING.to_owned();
+    for spoil in [unfit, |cell| cell.stale_reads.clear()] {
+        let mut history = History::new();
+        // A new leader excuses only silence.
+        history.census.leader = NodeId::new(2).unwrap();
+        let mut third = Cell {
+            sentinel: String::new(),
+            ..cell('c')
+        };
+        spoil(&mut third);
+        spoil(&mut history.census.cells[1].0);
+        history.census.cells.push((third, Duration::ZERO));
+        assert_eq!(history.poll(1), ["+sdown slave b:2 b 2 @ m a 1"]);
+        history.census.cells[1].0 = cell('b');
+        assert_eq!(history.poll(1), ["-sdown slave b:2 b 2 @ m a 1"]);
+    }
+}
+
+#[test]
+fn an_election_publishes_nothing() {
+    let mut history = History::new();
+    assert_eq!([history.fail(1), history.fail(2)].concat(), NOTHING);
+    assert_eq!(history.topology.view(&Ports::AS_REPORTED).no_quorum, None);
+    history.census.leader = NodeId::new(2).unwrap();
+    history.census.cells.clear();
+    assert_eq!([history.poll(1), history.poll(2)].concat(), NOTHING);
+    assert_eq!(history.poll(1).len(), 2, "cell b has had time to report");
+}
+
+#[test]
+fn the_master_is_objectively_down_while_the_leader_knows_no_cell_that_serves() {
+    let released: fn(&mut Writer) = |writer| writer.released = true;
+    for end in [released, |writer| writer.lease_remaining = Some(Duration::ZERO)] {
+        let mut history = History::new();
+        end(&mut history.census.writer);
+        assert_eq!([history.poll(1), history.poll(2)].concat(), NOTHING);
+        assert_eq!(
+            history.poll(1),
+            ["+sdown master m a 1", "+odown master m a 1 #quorum 1/1"]
+        );
+        assert_eq!(history.push(writer(1, 'a')), NOTHING, "the epoch is not new");
+        assert_eq!(
+            history.push(writer(2, 'a')),
+            ["-sdown master m a 1", "-odown master m a 1"]
+        );
+    }
+}
+
+#[test]
+fn a_cell_that_reaches_no_quorum_calls_the_master_only_subjectively_down() {
+    let mut history = History::new();
+    let instances = ["master m a 1", "slave b:2 b 2 @ m a 1"];
+    assert_eq!(history.fail(1), NOTHING);
+    assert_eq!(
+        history.fail(3),
+        instances.map(|instance| format!("+sdown {instance}"))
+    );
+    assert_eq!(
+        history.poll(1),
+        instances.map(|instance| format!("-sdown {instance}"))
+    );
+}
+
+#[test]
+fn a_tls_client_hears_only_tls_ports() {
+    let mut history = History::new();
+    history.ports = Ports {
+        master: Port::like(Some("0.0.0.0:11")),
+        replica: Port::like(Some("[::]:12")),
+        sentinel: Port::like(Some("a:13")),
+    };
+    history.census.cells[1].1 = REPORT_LIFE;
+    let down = [
+        "+sdown slave b:12 b 12 @ m a 11",
+        "+sdown sentinel ID b 13 @ m a 11",
+    ];
+    assert_eq!(history.poll(1), down);
+    assert_eq!(history.push(writer(2, 'b'))[0], "+switch-master m a 11 b 11");
+}
+
+#[test]
+fn h26_the_addresses_of_a_deleted_journal_are_forgotten() {
+    let mut history = History::new();
+    history.topology.hear_writer(None, history.now);
+    assert_eq!(history.topology.view(&Ports::AS_REPORTED), View::default());
+}

@@ -1,0 +1,142 @@
+//! The master, the replicas and the other Sentinels, at the addresses that one client is told.
+
+use fnv::FnvHasher;
+use redoubt_types::BootTime;
+use std::fmt;
+use std::hash::Hasher;
+
+/// An address in the two parts that Sentinel's replies have.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Address {
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl Address {
+    /// Parses `host:port`.
+    pub(super) fn parse(address: &str) -> Option<Address> {
+        let (host, port) = address.rsplit_once(':')?;
+        Some(Address {
+            host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
+            port: port.parse().ok()?,
+        })
+    }
+
+    /// `host port`, as events have it.
+    pub(super) fn words(&self) -> String {
+        format!("{} {}", self.host, self.port)
+    }
+}
+
+/// A replica's name.
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// Which port a client is told for one kind of instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// The port that the instance's cell has reported.
+    Reported,
+    /// This port, on the host that the cell has reported. The reports have no TLS ports, so all cells use the same ones.
+    Fixed(u16),
+    /// The cells have no such port for this client, so it is told no instance.
+    Absent,
+}
+
+impl Port {
+    /// The port of this cell's own listener, if it has one.
+    pub(crate) fn like(listen: Option<&str>) -> Port {
+        let address = listen.and_then(Address::parse);
+        address.map_or(Port::Absent, |address| Port::Fixed(address.port))
+    }
+
+    pub(super) fn apply(self, instance: &Instance) -> Option<Instance> {
+        let mut instance = instance.clone();
+        match self {
+            Port::Reported => {}
+            Port::Fixed(port) => instance.address.port = port,
+            Port::Absent => return None,
+        }
+        Some(instance)
+    }
+}
+
+/// The ports that the clients of one listener are told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ports {
+    pub(crate) master: Port,
+    pub(crate) replica: Port,
+    pub(crate) sentinel: Port,
+}
+
+impl Ports {
+    pub(super) const AS_REPORTED: Ports = Ports {
+        master: Port::Reported,
+        replica: Port::Reported,
+        sentinel: Port::Reported,
+    };
+}
+
+/// A master, a replica or a Sentinel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Instance {
+    pub(super) address: Address,
+    pub(super) run_id: String,
+    /// A replica's offset. Zero for the others.
+    pub(super) offset: u64,
+    /// When the instance was last known to work.
+    pub(super) last_up: BootTime,
+    /// Since when it has the flag `s_down`.
+    pub(super) down_since: Option<BootTime>,
+}
+
+impl Instance {
+    pub(super) fn is_down(&self) -> bool {
+        self.down_since.is_some()
+    }
+}
+
+/// The facts that replies and events are made of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct View {
+    /// The cell that serves, or served last.
+    pub(super) master: Option<Instance>,
+    /// The master's epoch.
+    pub(super) epoch: u64,
+    /// Since when the master has the flag `o_down`.
+    pub(super) odown_since: Option<BootTime>,
+    pub(super) replicas: Vec<Instance>,
+    pub(super) sentinels: Vec<Instance>,
+    /// Why no quorum of the journal answers.
+    pub(super) no_quorum: Option<String>,
+}
+
+impl View {
+    /// Whether both views have the same instances with the same flags.
+    pub(super) fn has_same_states(&self, other: &View) -> bool {
+        fn same(a: &[Instance], b: &[Instance]) -> bool {
+            let state = |instance: &Instance| (instance.address.clone(), instance.is_down());
+            a.iter().map(state).eq(b.iter().map(state))
+        }
+        same(self.master.as_slice(), other.master.as_slice())
+            && self.odown_since == other.odown_since
+            && same(&self.replicas, &other.replicas)
+            && same(&self.sentinels, &other.sentinels)
+    }
+}
+
+/// Forty hexadecimal digits for a reported address. All cells compute the same id, and it survives a restart as a Sentinel's id does.
+pub(super) fn run_id_of(address: &str) -> String {
+    let mut hasher = FnvHasher::default();
+    let mut part = || {
+        hasher.write(address.as_bytes());
+        format!("{:08x}", hasher.finish() as u32)
+    };
+    (0..5).map(|_| part()).collect()
+}

@@ -1,0 +1,121 @@
+//! Reads commands and writes replies, in RESP2 and RESP3. Pure.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use redoubt_resp::reply::parse_frame;
+use redoubt_types::limits::HANDSHAKE_REQUEST_BYTES_MAX;
+use std::io;
+
+/// Takes the next command from `input`, once it is whole. An empty line is a command without words.
+pub(super) fn take_command(input: &mut BytesMut) -> io::Result<Option<Vec<Bytes>>> {
+    let found = if input.first().is_some_and(|byte| *byte != b'*') {
+        input.iter().position(|byte| *byte == b'\n').map(|end| {
+            let words = input[..end]
+                .split(u8::is_ascii_whitespace)
+                .filter(|word| !word.is_empty());
+            (words.map(Bytes::copy_from_slice).collect(), end + 1)
+        })
+    } else {
+        parse_frame(input).map_err(io::Error::other)?.map(|(value, end)| {
+            let words = value.as_array().unwrap_or_default().iter();
+            let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes().unwrap_or_default()));
+            (words.collect(), end)
+        })
+    };
+    match found {
+        Some((words, end)) => {
+            input.advance(end);
+            Ok(Some(words))
+        }
+        None if input.len() > HANDSHAKE_REQUEST_BYTES_MAX => Err(io::Error::other("a command is too long")),
+        None => Ok(None),
+    }
+}
+
+/// The version of RESP that a client has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Resp {
+    Two = 2,
+    Three = 3,
+}
+
+/// A reply or a published message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Simple(String),
+    Error(String),
+    Int(i64),
+    Bulk(Bytes),
+    NullBulk,
+    NullArray,
+    Array(Vec<Reply>),
+    /// An array in RESP2.
+    Push(Vec<Reply>),
+    /// An array of names and values in RESP2.
+    Map(Vec<(&'static str, Reply)>),
+}
+
+/// A bulk string.
+pub(super) fn bulk(text: impl ToString) -> Reply {
+    Reply::Bulk(text.to_string().into())
+}
+
+impl Reply {
+    pub(super) fn write(&self, resp: Resp, out: &mut BytesMut) {
+        let is_three = resp == Resp::Three;
+        match self {
+            Reply::Simple(text) => line(out, b'+', text),
+            Reply::Error(text) => line(out, b'-', text),
+            Reply::Int(n) => line(out, b':', n),
+            Reply::Bulk(bytes) => {
+                line(out, b'$', &bytes.len());
+                out.put_slice(bytes);
+                out.put_slice(b"\r\n");
+            }
+            Reply::NullBulk | Reply::NullArray if is_three => line(out, b'_', &""),
+            Reply::NullBulk => line(out, b'$', &-1),
+            Reply::NullArray => line(out, b'*', &-1),
+            Reply::Array(items) | Reply::Push(items) => {
+                let is_push = is_three && matches!(self, Reply::Push(_));
+                line(out, if is_push { b'>' } else { b'*' }, &items.len());
+                items.iter().for_each(|item| item.write(resp, out));
+            }
+            Reply::Map(pairs) => {
+                match is_three {
+                    true => line(out, b'%', &pairs.len()),
+                    false => line(out, b'*', &(2 * pairs.len())),
+                }
+                for (name, value) in pairs {
+                    bulk(name).write(resp, out);
+                    value.write(resp, out);
+                }
+            }
+        }
+    }
+}
+
+/// Errors quote the client's words. A line end among them would make a second reply of the rest.
+fn line(out: &mut BytesMut, kind: u8, text: &impl ToString) {
+    out.put_u8(kind);
+    out.put_slice(text.to_string().replace(['\r', '\n'], " ").as_bytes());
+    out.put_slice(b"\r\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_come_whole_inline_or_not() {
+        let mut input = BytesMut::from(&b"*2\r\n$8\r\nSENTINEL\r\n$7\r\nmas"[..]);
+        assert_eq!(take_command(&mut input).unwrap(), None);
+        input.extend_from_slice(b"ters\r\nPING\r\n");
+        assert_eq!(
+            take_command(&mut input).unwrap().unwrap(),
+            ["SENTINEL", "masters"]
+        );
+        assert_eq!(take_command(&mut input).unwrap().unwrap(), ["PING"]);
+        assert_eq!(take_command(&mut input).unwrap(), None);
+        let mut endless = BytesMut::from(&vec![b'x'; HANDSHAKE_REQUEST_BYTES_MAX + 1][..]);
+        assert!(take_command(&mut endless).is_err());
+    }
+}

@@ -2,11 +2,12 @@
 //!
 //! `poll` asks the journal's leader in the background, and `topology` keeps the result. No request waits for a node. A connection reads
 //! a `view` of the topology with the ports for its kind of client. Its `session` answers commands from that view, and `events` are the
-//! differences between two views. Only this file and `poll` do I/O.
+//! differences between two views. Only this file, `poll` and `links` do I/O.
 
 mod answers;
 mod events;
 mod glob;
+mod links;
 mod poll;
 mod session;
 mod subscriptions;
@@ -61,7 +62,7 @@ struct Common {
     /// This Sentinel's run id.
     id: String,
     started: BootTime,
-    /// Each connection holds one receiver.
+    /// Each client holds one receiver.
     topology: watch::Sender<Topology>,
     /// Tells the poll that a client has connected.
     connected: Notify,
@@ -119,6 +120,10 @@ async fn follow_writer(common: Arc<Common>, mut whereabouts: watch::Receiver<Whe
 
 async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io::Result<()> {
     let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+    // Another cell's link sends nothing, and does not count as a client.
+    if conn.read_buf(&mut input).await? == 0 {
+        return Ok(());
+    }
     let mut session = Session::new(common.last_client_id.fetch_add(1, Ordering::Relaxed) + 1);
     let mut topology = common.topology.subscribe();
     let mut published = topology.borrow_and_update().view(&ports);
@@ -144,7 +149,6 @@ async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io
             }
         }
         conn.write_all(&output).await?;
-        conn.flush().await?;
         output.clear();
         tokio::select! {
             biased;

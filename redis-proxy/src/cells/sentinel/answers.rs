@@ -76,6 +76,9 @@ impl Context<'_> {
         odown_since: Option<BootTime>,
     ) -> Fields {
         let flags = match (instance.is_down(), odown_since) {
+            (false, _) if role == "master" && self.view.is_master_disconnected => {
+                "master,disconnected".to_owned()
+            }
             (false, _) => role.to_owned(),
             (true, None) => format!("s_down,{role},disconnected"),
             (true, Some(_)) => format!("s_down,o_down,{role},disconnected"),

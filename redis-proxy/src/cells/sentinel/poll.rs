@@ -4,6 +4,7 @@
 //! [`Client::status`] waits for every node that its client knows, and a frozen follower must not delay it.
 
 use super::Common;
+use super::links::Links;
 use super::topology::Census;
 use redoubt_client::{Client, ClientConfig, NodeStatus};
 use redoubt_env::Env;
@@ -28,12 +29,14 @@ pub(super) async fn run(common: Arc<Common>, client: Client, config: ClientConfi
         leader: None,
         turn: 0,
     };
+    let mut links = Links::default();
     loop {
         let asked = env.now();
         match poller.poll().await {
             Ok(census) => common.update(|topology, now| topology.hear_census(&census, now)),
             Err(why) => common.update(|topology, now| topology.miss_census(why, asked, now)),
         }
+        links.update(&common);
         env.sleep(PAUSE).await;
         if common.topology.is_closed() {
             // Both outcomes end the pause.

@@ -6,11 +6,13 @@
 //! A replica is a standby's stale-reads port. It is never a server's own address: a client there would bypass the hold once the server
 //! is promoted (H27). It is up only while the standby has caught up and could take over (H29).
 
+mod peers;
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::view::{Address, Instance, Ports, View, run_id_of};
+use super::view::{Address, Instance, Port, Ports, View};
 use crate::cells::report::REPORT_LIFE;
+use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
 use redoubt_types::{BootTime, NodeId};
 use std::collections::BTreeMap;
@@ -18,8 +20,8 @@ use std::time::Duration;
 
 /// How long no cell may serve before the master counts as down. A handover or an election is shorter.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
-/// How long a port stays listed after its last report. The leader forgets a cell after the same time.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// How long a lost link counts. By then the journal shows whether the cell is dead.
+const LOST_LINK_LIFE: Duration = DOWN_AFTER.saturating_mul(2);
 
 /// One confirmed answer of the journal's leader.
 #[derive(Clone, Debug)]
@@ -41,63 +43,6 @@ struct Master {
     odown_since: Option<BootTime>,
 }
 
-/// A cell's stale-reads port or Sentinel port.
-#[derive(Debug)]
-struct Peer {
-    instance: Instance,
-    /// The cell's address, as the cell reports it.
-    cell: String,
-    /// When the cell last reported this port.
-    reported: BootTime,
-}
-
-impl Peer {
-    fn mark_down(&mut self, now: BootTime) {
-        self.instance.down_since.get_or_insert(now);
-    }
-}
-
-/// The ports of one kind.
-#[derive(Debug, Default)]
-struct Peers(BTreeMap<Address, Peer>);
-
-impl Peers {
-    /// Records that `cell` has reported `port`. A new port is up.
-    fn record(&mut self, port: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
-        let address = Address::parse(port)?;
-        let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
-            instance: Instance {
-                address,
-                run_id: run_id_of(port),
-                offset: 0,
-                last_up: now,
-                down_since: None,
-            },
-            cell: String::new(),
-            reported: now,
-        });
-        (peer.cell, peer.reported) = (cell.address.clone(), now);
-        Some(peer)
-    }
-
-    fn knows(&self, port: &str) -> bool {
-        Address::parse(port).is_some_and(|address| self.0.contains_key(&address))
-    }
-
-    /// Marks the ports that `fresh` lacks as down, and forgets old ones. Unless `is_complete`, a silent cell keeps its state.
-    fn expire(&mut self, fresh: &[&Cell], port_of: fn(&Cell) -> &str, is_complete: bool, now: BootTime) {
-        self.0.retain(|address, peer| {
-            let has_port = |cell: &&Cell| Address::parse(port_of(cell)).as_ref() == Some(address);
-            let has_reported = fresh.iter().any(|cell| cell.address == peer.cell);
-            if fresh.iter().any(has_port) || !(is_complete || has_reported) {
-                return true;
-            }
-            peer.mark_down(now);
-            now.since(peer.reported) < FORGET_AFTER
-        });
-    }
-}
-
 /// This cell's knowledge of all cells.
 #[derive(Debug)]
 pub(super) struct Topology {
@@ -106,6 +51,8 @@ pub(super) struct Topology {
     master: Option<Master>,
     replicas: Peers,
     sentinels: Peers,
+    /// The cells whose link was lost, and when.
+    lost_links: BTreeMap<String, BootTime>,
     /// The leader that has answered every poll since this time.
     leader: Option<(NodeId, BootTime)>,
     /// Since when every poll has failed.
@@ -120,6 +67,7 @@ impl Topology {
             master: None,
             replicas: Peers::default(),
             sentinels: Peers::default(),
+            lost_links: BTreeMap::new(),
             leader: None,
             failing_since: None,
             no_quorum: Some("no journal node has answered yet".to_owned()),
@@ -166,6 +114,8 @@ impl Topology {
         (self.failing_since, self.no_quorum) = (None, None);
         self.hear_writer(Some(&census.writer), now);
         self.judge_master(&census.writer, now);
+        self.lost_links
+            .retain(|_, lost| now.since(*lost) < LOST_LINK_LIFE);
 
         let same_leader = self.leader.filter(|(leader, _)| *leader == census.leader);
         let (_, since) = *self.leader.insert(same_leader.unwrap_or((census.leader, now)));
@@ -242,9 +192,35 @@ impl Topology {
         }
     }
 
+    /// The other cells' Sentinel ports, and whether their reports have ceased.
+    pub(super) fn sentinel_ports(&self) -> Vec<(Address, bool)> {
+        let ports = self.sentinels.0.iter();
+        ports
+            .map(|(address, peer)| (address.clone(), peer.instance.is_down()))
+            .collect()
+    }
+
+    /// Takes note that the proxy with this Sentinel port has closed its link, and accepts no new one.
+    pub(super) fn lose_link(&mut self, sentinel: &Address, now: BootTime) {
+        if let Some(peer) = self.sentinels.0.get(sentinel) {
+            self.lost_links.insert(peer.cell.clone(), now);
+        }
+    }
+
+    pub(super) fn regain_link(&mut self, sentinel: &Address) {
+        if let Some(peer) = self.sentinels.0.get(sentinel) {
+            self.lost_links.remove(&peer.cell);
+        }
+    }
+
     /// The topology for a client that is told these ports.
     pub(super) fn view(&self, ports: &Ports) -> View {
         let master = self.master.as_ref();
+        let show = |port: Port, peer: &Peer| {
+            let mut instance = port.apply(&peer.instance)?;
+            instance.down_since = instance.down_since.or(self.lost_links.get(&peer.cell).copied());
+            Some(instance)
+        };
         let is_standby = |peer: &&Peer| master.is_none_or(|master| master.cell != peer.cell);
         let replicas = self.replicas.0.values().filter(is_standby);
         let sentinels = self.sentinels.0.values();
@@ -252,12 +228,9 @@ impl Topology {
             master: master.and_then(|master| ports.master.apply(&master.instance)),
             epoch: master.map_or(0, |master| master.epoch),
             odown_since: master.and_then(|master| master.odown_since),
-            replicas: replicas
-                .filter_map(|peer| ports.replica.apply(&peer.instance))
-                .collect(),
-            sentinels: sentinels
-                .filter_map(|peer| ports.sentinel.apply(&peer.instance))
-                .collect(),
+            is_master_disconnected: master.is_some_and(|master| self.lost_links.contains_key(&master.cell)),
+            replicas: replicas.filter_map(|peer| show(ports.replica, peer)).collect(),
+            sentinels: sentinels.filter_map(|peer| show(ports.sentinel, peer)).collect(),
             no_quorum: self.no_quorum.clone(),
         }
     }

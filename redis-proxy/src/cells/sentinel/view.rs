@@ -111,6 +111,8 @@ pub(super) struct View {
     pub(super) epoch: u64,
     /// Since when the master has the flag `o_down`.
     pub(super) odown_since: Option<BootTime>,
+    /// Whether the link to the master's cell is lost.
+    pub(super) is_master_disconnected: bool,
     pub(super) replicas: Vec<Instance>,
     pub(super) sentinels: Vec<Instance>,
     /// Why no quorum of the journal answers.

@@ -2,7 +2,7 @@
 //! reads and 3 for the Sentinel. This Sentinel is cell `a`'s.
 
 use super::super::events::between;
-use super::super::view::Port;
+use super::super::view::run_id_of;
 use super::*;
 use redoubt_client::{Session, Upstream};
 use redoubt_types::{Epoch, HolderId, Offset, WallTime};
@@ -164,7 +164,7 @@ fn a_silent_cell_is_down_until_it_returns_and_is_forgotten_after_a_minute() {
 }
 
 #[test]
-fn h29_a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
+fn a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
     let unfit: fn(&mut Cell) = |cell| cell.unfit = Cell::LOADING.to_owned();
     for spoil in [unfit, |cell| cell.stale_reads.clear()] {
         let mut history = History::new();
@@ -181,6 +181,30 @@ fn h29_a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
         history.census.cells[1].0 = cell('b');
         assert_eq!(history.poll(1), ["-sdown slave b:2 b 2 @ m a 1"]);
     }
+}
+
+#[test]
+fn a_lost_link_shows_at_once_and_counts_until_it_is_back_or_the_journal_knows_better() {
+    let mut history = History::new();
+    let port = Address::parse("b:3").unwrap();
+    let events =
+        |sign| ["slave b:2 b 2", "sentinel ID b 3"].map(|peer| format!("{sign}sdown {peer} @ m a 1"));
+    assert_eq!(
+        history.after(0, |topology, _, now| topology.lose_link(&port, now)),
+        events('+')
+    );
+    assert_eq!(history.poll(1), NOTHING, "the cell's last report is still fresh");
+    assert_eq!(
+        history.after(0, |topology, _, _| topology.regain_link(&port)),
+        events('-')
+    );
+    history.topology.lose_link(&port, history.now);
+    assert_eq!(history.poll(6), events('-'), "the cell still reports");
+
+    history.push(writer(2, 'b'));
+    history.topology.lose_link(&port, history.now);
+    let view = history.topology.view(&Ports::AS_REPORTED);
+    assert!(view.is_master_disconnected && !view.master.unwrap().is_down());
 }
 
 #[test]
@@ -246,7 +270,7 @@ fn a_tls_client_hears_only_tls_ports() {
 }
 
 #[test]
-fn h26_the_addresses_of_a_deleted_journal_are_forgotten() {
+fn the_addresses_of_a_deleted_journal_are_forgotten() {
     let mut history = History::new();
     history.topology.hear_writer(None, history.now);
     assert_eq!(history.topology.view(&Ports::AS_REPORTED), View::default());

@@ -1,0 +1,56 @@
+//! Keeps an idle connection to each other cell's Sentinel port, to learn at once that the cell's proxy has ended.
+//!
+//! The journal shows a dead cell only after seconds. A stock Sentinel sets `disconnected` as soon as its link closes, and node-redis
+//! depends on that: it would connect to the dead address for ever, and block all commands meanwhile.
+
+use super::Common;
+use super::view::Address;
+use redoubt_env::Task;
+use redoubt_types::limits::RPC_DEADLINE;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+
+/// The pause between two attempts to connect.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// One task for each port and its state. A link to a host that has crashed never ends, so a new state gets a new link.
+#[derive(Default)]
+pub(super) struct Links(BTreeMap<(Address, bool), Task<()>>);
+
+impl Links {
+    /// Starts and ends links, so that they match the topology.
+    pub(super) fn update(&mut self, common: &Arc<Common>) {
+        let wanted = common.topology.borrow().sentinel_ports();
+        self.0.retain(|port, _| wanted.contains(port));
+        for port in wanted {
+            let address = port.0.clone();
+            let start = || common.env.spawn(keep(Arc::clone(common), address));
+            self.0.entry(port).or_insert_with(start);
+        }
+    }
+}
+
+/// A link is lost only if it has worked and can't be opened again. A firewall may block the port, and a TLS port closes a silent client.
+async fn keep(common: Arc<Common>, address: Address) {
+    let (env, name) = (&common.env, address.to_string());
+    let (mut has_worked, mut was_brief) = (false, false);
+    loop {
+        let began = env.now();
+        if let Ok(Ok(mut conn)) = env.timeout(RPC_DEADLINE, env.net().connect(&name)).await {
+            has_worked = true;
+            common.update(|topology, _| topology.regain_link(&address));
+            // The port sends nothing, so any outcome is the link's end.
+            let _ = conn.read_u8().await;
+            // A process that is ending may accept one more connection. Only the second brief link in a row waits.
+            let is_brief = env.now().since(began) < PAUSE;
+            if !(std::mem::replace(&mut was_brief, is_brief) && is_brief) {
+                continue;
+            }
+        } else if std::mem::take(&mut has_worked) {
+            common.update(|topology, now| topology.lose_link(&address, now));
+        }
+        env.sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,73 @@
+//! The ports that the cells have reported lately.
+
+use super::super::view::{Address, Instance, run_id_of};
+use redoubt_client::Cell;
+use redoubt_types::BootTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a port stays listed after its last report. The leader forgets a cell after the same time.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+
+/// A cell's stale-reads port or Sentinel port.
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) instance: Instance,
+    /// The cell's address, as the cell reports it.
+    pub(super) cell: String,
+    /// When the cell last reported this port.
+    reported: BootTime,
+}
+
+impl Peer {
+    pub(super) fn mark_down(&mut self, now: BootTime) {
+        self.instance.down_since.get_or_insert(now);
+    }
+}
+
+/// The ports of one kind.
+#[derive(Debug, Default)]
+pub(super) struct Peers(pub(super) BTreeMap<Address, Peer>);
+
+impl Peers {
+    /// Records that `cell` has reported `port`. A new port is up.
+    pub(super) fn record(&mut self, port: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
+        let address = Address::parse(port)?;
+        let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
+            instance: Instance {
+                address,
+                run_id: run_id_of(port),
+                offset: 0,
+                last_up: now,
+                down_since: None,
+            },
+            cell: String::new(),
+            reported: now,
+        });
+        (peer.cell, peer.reported) = (cell.address.clone(), now);
+        Some(peer)
+    }
+
+    pub(super) fn knows(&self, port: &str) -> bool {
+        Address::parse(port).is_some_and(|address| self.0.contains_key(&address))
+    }
+
+    /// Marks the ports that `fresh` lacks as down, and forgets old ones. Unless `is_complete`, a silent cell keeps its state.
+    pub(super) fn expire(
+        &mut self,
+        fresh: &[&Cell],
+        port_of: fn(&Cell) -> &str,
+        is_complete: bool,
+        now: BootTime,
+    ) {
+        self.0.retain(|address, peer| {
+            let has_port = |cell: &&Cell| Address::parse(port_of(cell)).as_ref() == Some(address);
+            let has_reported = fresh.iter().any(|cell| cell.address == peer.cell);
+            if fresh.iter().any(has_port) || !(is_complete || has_reported) {
+                return true;
+            }
+            peer.mark_down(now);
+            now.since(peer.reported) < FORGET_AFTER
+        });
+    }
+}

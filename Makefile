@@ -62,7 +62,7 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
-.PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
+.PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release sentinel-clients
 .PHONY: bench bench-stock bench-append bench-connections bench-open bench-bases bench-journals
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server
 
@@ -79,6 +79,7 @@ help:
 	@echo 'make nightly  run the storage property tests $(NIGHTLY_CASES) times instead of 256 (NIGHTLY_CASES=N for another number)'
 	@echo 'make fuzz   feed everything that reads bytes of a disk or a connection with what a fuzzer thinks of, $(FUZZ_SECONDS) s each (FUZZ_SECONDS=N)'
 	@echo 'make clients  install the client libraries that tests run against the proxy'
+	@echo 'make sentinel-clients  run the Sentinel clients of go-redis, Jedis and Lettuce through failovers; needs Go, a JDK and Maven'
 	@echo 'make compare  $(COMPARE_COMMANDS) random commands to a plain Redis and through the proxy (COMPARE_COMMANDS=N, COMPARE_SEED=S)'
 	@echo 'make hunt   $(HUNT_READS) reads while everything is killed and stopped; none may see what is lost (HUNT_READS=N, HUNT_SEED=S)'
 	@echo 'make client-mode  $(CLIENT_MODE_KILLS) kills of a replay in client mode (CLIENT_MODE_KILLS=N, CLIENT_MODE_SEED=S)'
@@ -139,6 +140,15 @@ test: servers nextest test-build
 
 test-system: system-tools test-build
 	$(NEXTEST) run --workspace --tests $(PLANTED) --profile system $(if $(HAS_FILTER),--ignore-default-filter,$(SYSTEM_TESTS)) $(TESTS)
+
+# The system test of Sentinel clients, with the libraries for Go and Java.
+sentinel-clients: servers nextest test-build
+	go build -C tests/clients/go -buildvcs=false -o "$(abspath $(CLIENTS))/go/sentinel" .
+	rm -rf $(CLIENTS)/java
+	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
+		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
+	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
+		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(sentinel::libraries::)'
 
 # A case that fails is kept in journal/proptest-regressions, and tried first from then on.
 nightly:

@@ -1,41 +1,28 @@
-// ioredis over two cells, by Sentinel's protocol: `sentinel_ioredis.cjs PORT PORT`. It says `counting` when another cell is to take over, and
-// waits for a line that this is done; twice.
-const readline = require("node:readline");
+// The Sentinel client of ioredis, with or without TLS.
+const fs = require("node:fs");
 const Redis = require("ioredis");
+const { follow, sentinels } = require("./sentinel_steps.cjs");
 
-const lines = readline.createInterface({ input: process.stdin })[Symbol.asyncIterator]();
-const master = new Redis({
-  sentinels: process.argv.slice(2).map((port) => ({ host: "127.0.0.1", port: Number(port) })),
-  name: "mymaster",
-  maxRetriesPerRequest: null,
-  retryStrategy: () => 20,
-  sentinelRetryStrategy: () => 20,
-});
-// Each attempt that fails is told of; what counts is that one succeeds.
-master.on("error", () => {});
+const ca = process.argv[4];
+const tls = ca && { ca: fs.readFileSync(ca), servername: "localhost" };
 
-async function count(last) {
-  for (let n = 0; n < 200; n++) {
-    const value = await master.incr("sentinel:ioredis");
-    if (value <= last) throw new Error(`${value} after ${last}`);
-    last = value;
-  }
-  return last;
+function connect(role) {
+  const client = new Redis({
+    sentinels: [...sentinels],
+    name: "mymaster",
+    role,
+    retryStrategy: () => 100,
+    sentinelRetryStrategy: () => 100,
+    ...(tls && { tls, sentinelTLS: tls, enableTLSForSentinelMode: true }),
+  });
+  // The client reports each failed attempt, and tries again.
+  return client.on("error", () => {});
 }
 
-async function main() {
-  let last = 0;
-  for (let round = 0; round < 2; round++) {
-    last = await count(last);
-    console.log("counting");
-    await lines.next();
-    last = await count(last);
-  }
-  console.log("done");
-  process.exit(0);
-}
-
-main().catch((error) => {
-  console.error(error);
-  process.exit(1);
+const [master, replica] = [connect("master"), connect("slave")];
+follow({
+  incr: (key) => master.incr(key),
+  // After a handover it may stay at the former master's cell, which passes it on. The write after a killed cell proves that it moves.
+  usesMaster: () => true,
+  readReplica: async (key) => (await replica.role())[0] === "slave" && replica.get(key),
 });

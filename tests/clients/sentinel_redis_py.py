@@ -1,52 +1,63 @@
-"""redis-py's Sentinel client over two cells: `sentinel_redis_py.py PORT PORT`, the ports that speak Sentinel's protocol.
+"""redis-py's Sentinel client. tests/tests/sentinel/libraries.rs describes the arguments and the lines."""
 
-Says `counting` when another cell is to take over, and waits for a line that this is done; twice.
-"""
-
+import os
 import sys
 import time
 
-from redis.exceptions import ConnectionError, ReadOnlyError, TimeoutError
+from redis.exceptions import RedisError
 from redis.sentinel import MasterNotFoundError, Sentinel
 
-sentinel = Sentinel([("127.0.0.1", int(port)) for port in sys.argv[1:]], socket_timeout=5)
+KEY = f"sentinel:{os.getpid()}"
+addresses = [address.split(":") for address in sys.argv[1:3]]
+sentinel = Sentinel([(host, int(port)) for host, port in addresses], socket_timeout=5)
 master = sentinel.master_for("mymaster", socket_timeout=20, decode_responses=True)
+replica = sentinel.slave_for("mymaster", socket_timeout=20, decode_responses=True)
+last = 0
 
 
-def count():
-    """One more, over whichever cell the sentinels name."""
-    until = time.monotonic() + 60
+def write(host: str) -> bool:
+    global last
+    value = master.incr(KEY)
+    assert value > last, f"{value} after {last}"
+    last = value
+    return sentinel.discover_master("mymaster")[0] == host
+
+
+def read() -> bool:
+    if replica.execute_command("ROLE")[0] == "slave":
+        return replica.get(KEY) == str(last)
+    # Without a replica the pool has fallen back to the master, and it keeps that connection.
+    replica.connection_pool.disconnect()
+    return False
+
+
+def is_down() -> bool:
+    try:
+        sentinel.discover_master("mymaster")
+    except MasterNotFoundError:
+        return True
+    return False
+
+
+def until(check, *args: str) -> None:
+    deadline = time.monotonic() + 45
     while True:
         try:
-            return master.incr("sentinel:redis-py")
-        except (ConnectionError, MasterNotFoundError, ReadOnlyError, TimeoutError):
-            if time.monotonic() > until:
-                raise
-            time.sleep(0.02)
-
-
-def wait_for_a_replica():
-    """A cell is named as a replica once it has reported that its server is fed."""
-    until = time.monotonic() + 30
-    while not sentinel.discover_slaves("mymaster"):
-        assert time.monotonic() < until, "no replica is named"
+            if check(*args):
+                return
+            why = "it is false"
+        except RedisError as error:
+            why = repr(error)
+        assert time.monotonic() < deadline, f"{check.__name__}: {why}"
         time.sleep(0.05)
 
 
-last = 0
-for _ in range(2):
-    for _ in range(200):
-        value = count()
-        assert value > last, f"{value} after {last}"
-        last = value
-    before = sentinel.discover_master("mymaster")
-    wait_for_a_replica()
-    print("counting", flush=True)
-    sys.stdin.readline()
-    for _ in range(200):
-        value = count()
-        assert value > last, f"{value} after {last}"
-        last = value
-    after = sentinel.discover_master("mymaster")
-    assert after != before, f"still {after}"
-print("done", flush=True)
+for line in sys.stdin:
+    host, *wants_replica = line.split()
+    if host == "down":
+        until(is_down)
+    else:
+        until(write, host)
+    if wants_replica:
+        until(read)
+    print("ok", flush=True)

@@ -37,21 +37,30 @@ pub struct ClientProgram {
 }
 
 impl ClientProgram {
-    /// Starts `tests/clients/NAME` with these arguments, by Python or Node.js as its name ends.
+    /// Starts `tests/clients/NAME` with these arguments, by Python, Java or Node.js as its name ends. A Go program must be built.
     pub fn start(name: &str, args: &[&str]) -> ClientProgram {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
         let mut command = if name.ends_with(".py") {
             let mut command = Command::new(installed("python/bin/python"));
             // No compiled file is left in the source tree.
-            command.arg("-B");
+            command.arg("-B").arg(dir.join(name));
             command
+        } else if name.ends_with(".java") {
+            let mut command = Command::new("java");
+            command
+                .env("CLASSPATH", installed("java").join("*"))
+                .arg(dir.join(name));
+            command
+        } else if let Some(program) = name.strip_suffix(".go") {
+            Command::new(installed(program))
         } else {
             let mut command = Command::new("node");
-            command.env("NODE_PATH", installed("node/node_modules"));
+            command
+                .env("NODE_PATH", installed("node/node_modules"))
+                .arg(dir.join(name));
             command
         };
         command
-            .arg(dir.join(name))
             .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

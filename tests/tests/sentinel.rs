@@ -1,7 +1,14 @@
-//! Applications that find their master through Sentinel work unchanged over two cells, whichever serves: the clients of three languages.
+//! Applications that find their master through Sentinel work unchanged over two cells, whichever serves.
+
+mod compare;
+mod libraries;
+mod ports;
+mod site;
+mod stock;
+mod talk;
 
 use redis::sentinel::Sentinel;
-use redoubt_tests::{ClientProgram, DevCluster, Options, Raw, eventually};
+use redoubt_tests::{DevCluster, Options, Raw, eventually};
 use std::time::{Duration, Instant};
 
 const SILENCE: Duration = Duration::from_secs(60);
@@ -32,32 +39,12 @@ async fn hand_over(cluster: &DevCluster) {
     .await;
 }
 
-/// The serving cell dies: server, proxy and replay at once.
-async fn kill_cell(cluster: &DevCluster) {
-    let writer = cluster.journal().describe(SILENCE).await.unwrap().writer;
-    let cell = writer.holder_name.trim_start_matches("proxy-").to_owned();
-    let names = ["master", "proxy", "replay"].map(|kind| format!("{kind}-{cell}"));
-    cluster.kill_all(&names.each_ref().map(String::as_str)).await;
-}
-
 #[tokio::test]
-async fn clients_of_sentinel_find_the_cell_that_serves() {
+async fn rusts_sentinel_client_finds_the_cell_that_serves() {
     let mut cluster = two_cells().await;
-    let [first, second] = ports(&cluster).map(|port| port.to_string());
-    for program in ["sentinel_redis_py.py", "sentinel_ioredis.cjs"] {
-        let mut client = ClientProgram::start(program, &[&first, &second]);
-        client.until("counting", SILENCE).await;
-        hand_over(&cluster).await;
-        client.tell("done").await;
-        client.until("counting", SILENCE).await;
-        kill_cell(&cluster).await;
-        client.tell("done").await;
-        assert_eq!(client.end(SILENCE).await, ["done"]);
-    }
     let mut heard = Raw::connect(cluster.port("proxy-1") + 3).await;
     heard.send(&[b"SUBSCRIBE", b"+switch-master"]).await;
     assert!(heard.read(SILENCE).await.unwrap().ends_with(b":1\r\n"));
-    // And Rust's.
     let nodes = ports(&cluster).map(|port| format!("redis://127.0.0.1:{port}/"));
     let mut sentinel = Sentinel::build(nodes.to_vec()).unwrap();
     for _ in 0..2 {

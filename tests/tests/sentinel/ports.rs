@@ -1,0 +1,113 @@
+//! The Sentinel ports without a journal that answers, and over TLS.
+
+use super::site::{HOSTS, Site, Step};
+use super::talk::Talk;
+use redoubt_env::Env;
+use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
+use rustix::process::Signal;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const REPLICAS: &str = "SENTINEL replicas mymaster";
+const IS_UP: &str = "flags\r\n$5\r\nslave\r\n";
+
+/// Asks 100 times for the lists. A Sentinel that waits for a frozen node needs at least 100 s.
+async fn answers_at_once(talk: &mut Talk, stale_reads: u16) {
+    let began = Instant::now();
+    for _ in 0..25 {
+        assert!(talk.ask(REPLICAS).await.contains(&stale_reads.to_string()));
+        assert!(talk.ask("SENTINEL masters").await.contains("mymaster"));
+        assert!(talk.ask("SENTINEL sentinels mymaster").await.contains(HOSTS[1]));
+        assert!(talk.ask("INFO").await.contains("slaves=1,sentinels=2"));
+        assert!(began.elapsed() < Duration::from_secs(20));
+    }
+    println!("100 requests took {:?}", began.elapsed());
+}
+
+/// Takes about 15 s, because a poll waits 2 s for each frozen node.
+#[tokio::test]
+async fn frozen_journal_nodes_delay_no_answer() {
+    let mut site = Site::start(|_| String::new()).await;
+    site.step(Step::Start).await;
+    let mut talk = Talk::connect(HOSTS[0], site.plain.sentinel).await;
+    talk.ask_until(REPLICAS, IS_UP).await;
+
+    let leader = site
+        .nodes
+        .client("default")
+        .describe(super::SILENCE)
+        .await
+        .unwrap()
+        .leader;
+    let leader = (0..3).find(|node| Some(site.nodes.address(*node)) == leader.as_deref());
+    site.nodes.program(leader.unwrap()).signal(Signal::STOP);
+    answers_at_once(&mut talk, site.plain.stale_reads).await;
+    // Only a poll of the next leader can show that the former master has caught up.
+    site.step(Step::Handover).await;
+    talk.ask_until("INFO sentinel", &format!("status=ok,address={}", HOSTS[1]))
+        .await;
+    talk.ask_until(REPLICAS, IS_UP).await;
+
+    (0..3).for_each(|node| site.nodes.program(node).signal(Signal::STOP));
+    answers_at_once(&mut talk, site.plain.stale_reads).await;
+    talk.ask_until("SENTINEL ckquorum mymaster", "-NOQUORUM").await;
+    talk.ask_until("INFO sentinel", "status=sdown").await;
+    (0..3).for_each(|node| site.nodes.program(node).signal(Signal::CONT));
+    talk.ask_until("INFO sentinel", "status=ok").await;
+}
+
+#[tokio::test]
+async fn a_tls_client_needs_its_certificate_and_is_told_only_tls_ports() {
+    let mut site = Site::start(|authority| format!("--tls-client-ca={}", authority.ca())).await;
+    let (env, tls, plain) = (Env::real(), site.tls, site.plain);
+    let (cert, key) = site.authority.sign("application");
+    let identity = Identity {
+        cert: cert.into(),
+        key: key.into(),
+    };
+    let [net, anonymous] = [Some(identity), None].map(|identity| {
+        let ca = site.authority.ca().into();
+        let (below, name) = (Arc::clone(env.net()), Some("localhost".to_owned()));
+        TlsNet::new(below, Arc::clone(env.files()), ClientFiles { ca, identity }, name).unwrap()
+    });
+    for port in [tls.sentinel, tls.stale_reads] {
+        let mut stranger = Talk::connect_over(&anonymous, HOSTS[0], port).await;
+        assert_eq!(stranger.try_ask("PING").await, None);
+    }
+
+    let mut subscriber = Talk::connect_over(&net, HOSTS[0], tls.sentinel).await;
+    subscriber.ask("PSUBSCRIBE +switch-master").await;
+    site.step(Step::Start).await;
+    let secure = Talk::connect_over(&net, HOSTS[0], tls.sentinel).await;
+    for (mut talk, ports) in [
+        (secure, tls),
+        (Talk::connect(HOSTS[0], plain.sentinel).await, plain),
+    ] {
+        talk.ask_until(REPLICAS, IS_UP).await;
+        for (command, host, port) in [
+            ("SENTINEL master mymaster", HOSTS[0], ports.clients),
+            (REPLICAS, HOSTS[1], ports.stale_reads),
+            ("SENTINEL sentinels mymaster", HOSTS[1], ports.sentinel),
+        ] {
+            let reply = talk.ask(command).await;
+            assert!(
+                reply.contains(&format!("{host}\r\n$4\r\nport\r\n$5\r\n{port}")),
+                "{reply}"
+            );
+        }
+    }
+
+    // The value is larger than a socket's buffer.
+    let mut master = Talk::connect_over(&net, HOSTS[0], tls.clients).await;
+    master.ask_until("SETRANGE k 1000000 end", ":1000003").await;
+    let mut replica = Talk::connect_over(&net, HOSTS[1], tls.stale_reads).await;
+    replica.ask_until("GET k", "\0end\r\n").await;
+    assert!(replica.ask("SET k v").await.contains("is no read"));
+
+    site.step(Step::Handover).await;
+    let [from, to] = HOSTS.map(|host| format!("{host} {}", tls.clients));
+    assert_eq!(
+        subscriber.event().await,
+        format!("+switch-master mymaster {from} {to}")
+    );
+}

@@ -35,8 +35,10 @@ pub async fn listen(
         let roles = roles.map_err(|e| (at.clone(), e))?;
         all.push(
             match prepare(
+                env,
                 config.proxy_protocol,
-                tls.map(|tls| (tls.clone(), roles, PacedLog::new(env))),
+                // A client of this port can write.
+                tls.map(|tls| (tls.clone(), roles, Role::Writer)),
                 config.journal.clone(),
             ) {
                 Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
@@ -57,27 +59,28 @@ pub async fn listen(
 }
 
 /// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
-fn prepare(
+pub(crate) fn prepare(
+    env: &Env,
     header: bool,
-    tls: Option<(TlsServer, PortRoles, PacedLog)>,
+    tls: Option<(TlsServer, PortRoles, Role)>,
     journal: JournalName,
 ) -> Option<Prepare> {
     if !header && tls.is_none() {
         return None;
     }
+    let log = PacedLog::new(env);
     Some(Box::new(move |mut conn, mut peer| {
-        let (tls, journal) = (tls.clone(), journal.clone());
+        let (tls, journal, log) = (tls.clone(), journal.clone(), log.clone());
         Box::pin(async move {
             if header && let Some(client) = read_header(&mut conn).await? {
                 peer = client.to_string();
             }
             let conn = match tls {
-                Some((tls, roles, log)) => {
+                Some((tls, roles, needed)) => {
                     let refused = |error: &_| log.refused_handshake(&peer, error);
                     let (conn, shown) = tls.accept_known(conn).await.inspect_err(refused)?;
-                    // A client of this port can write.
                     roles
-                        .check(shown.as_deref(), Role::Writer, journal.as_str())
+                        .check(shown.as_deref(), needed, journal.as_str())
                         .inspect_err(refused)?;
                     conn
                 }

@@ -1,6 +1,7 @@
 //! The virtual IP follows the master: real agents, cells and Sentinels in the lab. The tables of rows are in `redoubt-vip`.
 
 mod cells;
+mod handovers;
 mod host;
 mod sentinels;
 mod workloads;

@@ -8,7 +8,7 @@ use redoubt_tests::REDIS_SERVER;
 const LEASE: Duration = Duration::from_secs(3);
 
 /// Starts a cell and its agent, and returns the agent.
-async fn start_cell(lab: &Lab, host: Host, agent_flags: &[&str]) -> Process {
+pub(super) async fn start_cell(lab: &Lab, host: Host, agent_flags: &[&str]) -> Process {
     let shared = format!("--name {host} --endpoints {ENDPOINTS}");
     let replay = format!("{shared} --listen 127.0.0.1:7301");
     let server = format!("--port 7201 --replicaof 127.0.0.1 7301 --dbfilename {host}.rdb");
@@ -29,7 +29,7 @@ async fn start_agent(lab: &Lab, host: Host, flags: &[&str]) -> Process {
     lab.start_agent(host, &[&shared, flags].concat()).await
 }
 
-async fn writer_is(host: Host) {
+pub(super) async fn writer_is(host: Host) {
     let client = client();
     eventually("a takeover", PATIENCE, || async {
         match client.describe(PATIENCE).await.unwrap().writer.holder_name {

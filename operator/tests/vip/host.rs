@@ -125,3 +125,34 @@ async fn design_2_the_hosts_own_addresses_and_connections_are_left_alone() {
     assert_eq!(listing(), before);
     assert!(agent.log().contains("one of the host's own addresses"));
 }
+
+#[tokio::test]
+async fn design_2_only_the_connections_on_the_address_are_reset() {
+    let Some(lab) = Lab::enter() else { return };
+    raise_priority();
+    start_sentinel(&lab, A1, A1, "");
+    let flags = [&following("sentinel:orders"), SENTINEL];
+    let agent = lab.start_agent(A1, &flags).await;
+    held_by(&[A1], "the start").await;
+    // A dual-stack listener shows its IPv4 connections under mapped addresses.
+    let _listeners =
+        ["[::]:1", "10.77.0.100:2"].map(|at| A1.inside(|| std::net::TcpListener::bind(at).unwrap()));
+    let connect = async |address| CLIENT.tcp(address).await.unwrap();
+    let own = [connect("10.77.0.11:1").await, connect("[fd77::11]:1").await];
+    let mut clients = Vec::new();
+    // The kernel lists this many sockets in several datagrams.
+    for address in ["10.77.0.100:1", "[fd77::100]:1", "10.77.0.100:2"].repeat(50) {
+        clients.push(connect(address).await);
+    }
+    agent.stop().await;
+    for mut client in clients {
+        let read = tokio::time::timeout(PATIENCE, client.read_u8()).await.unwrap();
+        assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    }
+    for connection in own {
+        assert!(connection.take_error().unwrap().is_none());
+    }
+    lab.start_agent(A1, &flags).await;
+    held_by(&[A1], "a restart").await;
+    connect("10.77.0.100:2").await;
+}

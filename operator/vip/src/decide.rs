@@ -11,8 +11,11 @@
 //! ```
 //!
 //! A voter needs no leader to answer, so an election changes no vote.
+//!
+//! After a handover the address stays for a short overlap, unannounced. Without the overlap, a client could connect while no host has
+//! the address, and TCP repeats a lost SYN only after a second.
 
-use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, TALLY_EVERY};
+use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, OVERLAP, TALLY_EVERY};
 use redoubt_types::BootTime;
 use std::time::Duration;
 
@@ -62,6 +65,8 @@ pub(crate) struct Situation {
     /// Whether that interface has it now.
     pub(crate) is_present: bool,
     pub(crate) announced: Option<BootTime>,
+    /// The result of [`overlap_end`].
+    pub(crate) overlap_end: Option<BootTime>,
 }
 
 /// Whether an answer still counts. It expires early enough for a tally to notice within the lease.
@@ -87,6 +92,15 @@ pub(crate) fn tally(votes: &[Vote]) -> Verdict {
     }
 }
 
+/// When the overlap with the next holder ends, given its end as of the last round. Only the master's return cancels an overlap.
+pub(crate) fn overlap_end(last: Option<BootTime>, verdict: Verdict, now: BootTime) -> Option<BootTime> {
+    match verdict {
+        Verdict::Here => None,
+        Verdict::Elsewhere => last.or(Some(now.plus(OVERLAP))),
+        Verdict::Undecided | Verdict::CutOff => last,
+    }
+}
+
 pub(crate) fn decide(situation: Situation, now: BootTime) -> Decision {
     let is_due = situation
         .announced
@@ -94,6 +108,10 @@ pub(crate) fn decide(situation: Situation, now: BootTime) -> Decision {
     match situation.verdict {
         _ if !situation.has_link => Decision::Drop,
         Verdict::Here if is_due || !situation.is_present => Decision::Announce,
+        Verdict::Elsewhere | Verdict::Undecided if situation.overlap_end.is_some_and(|end| now >= end) => {
+            Decision::Drop
+        }
+        Verdict::Elsewhere if situation.overlap_end.is_some() && situation.is_present => Decision::Keep,
         // A keeper that has just started is undecided too. It must not attract clients to an address that it merely found.
         Verdict::Here | Verdict::Undecided if situation.is_present => Decision::Keep,
         _ => Decision::Drop,

@@ -131,9 +131,10 @@ impl Metrics {
 /// What the kernel says.
 pub async fn release(env: &Env, mark: Mark) -> io::Result<()> {
     let mut kernel = Kernel::open(env, mark)?;
-    for address in kernel.read().await?.marked {
+    let network = kernel.read().await?;
+    for address in &network.marked {
         if !address.is_permanent {
-            kernel.remove(address.link, address.ip).await?;
+            kernel.give_up(address, &network).await?;
         }
     }
     Ok(())

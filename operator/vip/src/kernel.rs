@@ -3,9 +3,9 @@
 //! A virtual IP is added as a deprecated /32 or /128 without a route. The kernel accepts traffic for such an address, but does not
 //! pick it as a source. Nor can it become the primary address of a subnet, whose removal would take the host's own address along.
 
-use crate::frames;
 use crate::limits::LIFETIME_SECONDS;
 use crate::network::{Assigned, Link, Network};
+use crate::{connections, frames};
 use futures_util::TryStreamExt;
 use nix::libc::{ARPHRD_ETHER, EADDRNOTAVAIL};
 use nix::net::if_::InterfaceFlags;
@@ -111,6 +111,22 @@ impl Kernel {
     pub(crate) async fn make_permanent(&self, link: u32, ip: IpAddr) -> io::Result<()> {
         let request = self.request(link, ip, u32::MAX);
         request.replace().execute().await.map_err(io_error)
+    }
+
+    /// Resets the connections on a marked address, and then removes the address. The kernel could not send the resets afterwards.
+    pub(crate) async fn give_up(&self, address: &Assigned, network: &Network) -> io::Result<()> {
+        let ip = address.ip;
+        if network.can_reset(address) {
+            match connections::reset(ip) {
+                Ok(0) => {}
+                Ok(count) => tracing::info!(%ip, count, "reset the connections on the virtual IP"),
+                Err(error) => tracing::warn!(
+                    %ip, %error,
+                    "can't reset the connections on the virtual IP, so some clients wait for their own timeout: use a kernel with CONFIG_INET_DIAG_DESTROY"
+                ),
+            }
+        }
+        self.remove(address.link, ip).await
     }
 
     pub(crate) async fn remove(&self, link: u32, ip: IpAddr) -> io::Result<()> {

@@ -5,6 +5,7 @@
 //!
 //! - The kernel is the only record. Each address carries its keeper's [`Mark`], and a keeper touches no address without it.
 //! - An address expires unless it is renewed, so a keeper that dies or hangs loses it.
+//! - A keeper resets the connections on an address before it removes the address.
 //! - No data depends on the address. Two hosts may both have it for a moment.
 //!
 //! This crate knows nothing of workloads. The pure cores are `decide.rs`, `network.rs` and `frames.rs`.
@@ -13,6 +14,7 @@ mod authority;
 mod decide;
 mod network;
 
+mod connections;
 mod frames;
 mod keeper;
 mod kernel;

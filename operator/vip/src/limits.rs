@@ -23,3 +23,5 @@ pub(crate) const LIFETIME_SECONDS: u32 = 2;
 pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
 /// A failure to add an address is reported for this long after the last try. Otherwise the master would return to the host at once.
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);
+/// How long an address stays after another host was named. That host needs one poll and one tally to announce it.
+pub(crate) const OVERLAP: Duration = ASK_EVERY.saturating_add(TALLY_EVERY.saturating_mul(2));

@@ -36,6 +36,17 @@ impl Network {
         self.own.iter().any(|own| own.ip == ip)
     }
 
+    /// Whether the connections on a marked address end with it, and a reset can reach their clients.
+    ///
+    /// They go on if the host also has the address without the mark. They may resume when a dead link returns.
+    pub(crate) fn can_reset(&self, address: &Assigned) -> bool {
+        !self.is_own(address.ip)
+            && self
+                .links
+                .iter()
+                .any(|link| link.index == address.link && link.is_up)
+    }
+
     /// The index of the interface for a virtual IP, or why there is none.
     ///
     /// The interface needs an address of the same family. Otherwise the virtual IP would become the source of the host's connections.
@@ -101,6 +112,9 @@ mod tests {
                 own(3, "10.3.0.1", 24),
             ],
         };
+        assert!(network.can_reset(&own(1, "192.0.2.1", 32)));
+        assert!(!network.can_reset(&own(1, "10.2.0.1", 32)), "the host's own");
+        assert!(!network.can_reset(&own(3, "10.3.0.9", 32)), "the link is down");
         let rows = [
             ("10.9.0.9", 24, None, Ok(1)),
             ("10.9.0.9", 8, None, Ok(1)),

@@ -14,6 +14,7 @@ fn situation(votes: &[Vote], is_present: bool) -> Situation {
         has_link: true,
         is_present,
         announced: Some(at(0)),
+        overlap_end: None,
     }
 }
 
@@ -67,6 +68,38 @@ fn design_2_rows_of_links_and_announcements() {
             ..situation(&[vote], is_present)
         };
         assert_eq!(decide(situation, at(ago.unwrap_or(0))), expected, "{name}");
+    }
+}
+
+#[test]
+fn after_a_handover_the_address_stays_unannounced_until_the_overlap_ends() {
+    /// The milliseconds, the vote, and the decision.
+    type Round = (u64, Vote, Decision);
+    let rows: &[(&str, &[Round])] = &[
+        ("a handover", &[(0, E, Keep), (699, E, Keep), (700, E, Drop)]),
+        (
+            "the voters restart",
+            &[(0, E, Keep), (500, A, Keep), (700, A, Drop)],
+        ),
+        ("the host is cut off", &[(0, E, Keep), (100, S, Drop)]),
+        (
+            "the master returns",
+            &[(0, E, Keep), (100, H, Announce), (900, A, Keep)],
+        ),
+    ];
+    for &(name, rounds) in rows {
+        let mut end = None;
+        for &(ms, vote, expected) in rounds {
+            end = overlap_end(end, tally(&[vote]), at(ms));
+            let holder = Situation {
+                announced: None,
+                overlap_end: end,
+                ..situation(&[vote], true)
+            };
+            assert_eq!(decide(holder, at(ms)), expected, "{name}, at {ms} ms");
+            let is_present = false;
+            assert!(vote == H || decide(Situation { is_present, ..holder }, at(ms)) == Drop);
+        }
     }
 }
 

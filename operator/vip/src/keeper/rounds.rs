@@ -1,8 +1,8 @@
 //! The keeper's loop. Each round reads the interfaces, decides on every address and acts. It never waits for a voter.
 
 use super::{Settings, VirtualIp};
-use crate::authority::Watches;
-use crate::decide::{Decision, Situation, Verdict, decide};
+use crate::authority::{Question, Watches};
+use crate::decide::{Decision, Situation, Verdict, decide, overlap_end};
 use crate::kernel::Kernel;
 use crate::limits::{FAILURE_MEMORY, RENEW_EVERY, TALLY_EVERY};
 use crate::network::Network;
@@ -21,6 +21,7 @@ pub(super) struct Report {
     pub(super) is_held: bool,
     pub(super) problem: Option<String>,
     announced: Option<BootTime>,
+    overlap_end: Option<BootTime>,
     /// When and why the last try to add it failed.
     failure: Option<(BootTime, String)>,
 }
@@ -90,7 +91,7 @@ impl Rounds {
         self.watches.set(&self.env, &self.settings, authorities);
     }
 
-    /// Waits until a verdict changes or the renewals are due.
+    /// Waits until a verdict changes, an overlap ends or the renewals are due.
     async fn next_round(&mut self) {
         let due = self.env.now().plus(RENEW_EVERY);
         loop {
@@ -98,7 +99,10 @@ impl Rounds {
             let (now, reports) = (self.env.now(), self.reports.borrow());
             let has_changed = |vip: &VirtualIp| {
                 let verdict = self.watches.verdict(&vip.authority, &self.network, now);
-                reports.get(&vip.ip).is_some_and(|last| last.verdict != verdict)
+                reports.get(&vip.ip).is_some_and(|last| {
+                    last.verdict != verdict
+                        || (last.is_held && last.overlap_end.is_some_and(|end| now >= end))
+                })
             };
             if now >= due || self.wanted.iter().any(has_changed) {
                 return;
@@ -118,7 +122,10 @@ impl Rounds {
         }
         self.reports.send_replace(reports);
         for address in &self.network.marked {
-            if !kept.contains(&(address.link, address.ip)) {
+            if !kept.iter().any(|(_, ip)| *ip == address.ip) {
+                self.kernel.give_up(address, &self.network).await?;
+            } else if !kept.contains(&(address.link, address.ip)) {
+                // It has moved to another interface, and its connections go on.
                 self.kernel.remove(address.link, address.ip).await?;
             }
         }
@@ -127,7 +134,6 @@ impl Rounds {
 
     /// Adds, renews and announces an address as decided. Also returns the interface that is to keep it.
     async fn keep(&mut self, vip: &VirtualIp, last: Option<&Report>) -> (Report, Option<u32>) {
-        let announced = last.and_then(|last| last.announced);
         let (ip, now, network) = (vip.ip, self.env.now(), &self.network);
         let link = network.link_for(ip, vip.prefix, self.settings.interface.as_deref());
         let is_present = network
@@ -135,11 +141,23 @@ impl Rounds {
             .iter()
             .any(|found| found.ip == ip && link == Ok(found.link));
         let verdict = self.watches.verdict(&vip.authority, network, now);
+        // Another host may have announced it since.
+        let announced = last
+            .and_then(|last| last.announced)
+            .filter(|_| verdict != Verdict::Elsewhere);
+        let overlap_end = match vip.authority.question {
+            // Sentinel demotes a former master only seconds later. The writes that it accepts meanwhile are lost.
+            Question::Sentinel(_) => None,
+            Question::Writer(_) | Question::Store(_) => {
+                overlap_end(last.and_then(|last| last.overlap_end), verdict, now)
+            }
+        };
         let situation = Situation {
             verdict,
             has_link: link.is_ok(),
             is_present,
             announced,
+            overlap_end,
         };
         let decision = decide(situation, now);
         let mut report = Report {
@@ -148,6 +166,7 @@ impl Rounds {
             is_held: false,
             problem: link.clone().err(),
             announced,
+            overlap_end,
             failure: last
                 .and_then(|last| last.failure.clone())
                 .filter(|(at, _)| now.since(*at) < FAILURE_MEMORY),
@@ -181,12 +200,13 @@ impl Rounds {
     }
 
     async fn finish(&mut self) -> io::Result<()> {
-        for address in self.kernel.read().await?.marked {
+        let network = self.kernel.read().await?;
+        for address in &network.marked {
             if self.settings.leave_on_stop {
                 self.kernel.make_permanent(address.link, address.ip).await?;
                 tracing::info!(ip = %address.ip, "left the virtual IP in place");
             } else {
-                self.kernel.remove(address.link, address.ip).await?;
+                self.kernel.give_up(address, &network).await?;
             }
         }
         Ok(())

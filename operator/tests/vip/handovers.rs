@@ -1,0 +1,112 @@
+//! Clients of the address get through planned handovers. `VIP_HANDOVERS` sets their number.
+
+use super::cells::{start_cell, writer_is};
+use super::*;
+use crate::lab::{A1, A2, setting};
+use std::io;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const WRITERS_PER_ADDRESS: usize = 8;
+/// These clients have no timeout. A client that makes no progress for this long hangs.
+const HANG: Duration = Duration::from_secs(20);
+/// The pause that the report compares with.
+const GOAL: Duration = Duration::from_secs(1);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The longest time between two of a client's answers, since the test last took it.
+type Pause = watch::Sender<Duration>;
+
+/// Starts a client that connects again whenever its connection breaks. It sends `request` once, or after each answer if it `repeats`.
+fn start_client(address: &'static str, request: &'static str, repeats: bool) -> Pause {
+    let pause = Pause::default();
+    let longest = pause.clone();
+    tokio::spawn(async move {
+        let mut last = Instant::now();
+        loop {
+            let _broken: io::Result<()> = async {
+                let mut stream = BufReader::new(CLIENT.tcp(address).await?);
+                stream.write_all(request.as_bytes()).await?;
+                let mut line = String::new();
+                while stream.read_line(&mut line).await? > 0 {
+                    if line == "hello\r\n" || (repeats && line.starts_with(':')) {
+                        longest.send_modify(|longest| *longest = last.elapsed().max(*longest));
+                        last = Instant::now();
+                    }
+                    if repeats {
+                        stream.write_all(request.as_bytes()).await?;
+                    }
+                    line.clear();
+                }
+                Ok(())
+            }
+            .await;
+            sleep(RECONNECT_PAUSE).await;
+        }
+    });
+    pause
+}
+
+/// Waits for each client's next answer, and returns the longest pause.
+async fn longest_pause(clients: &[Pause]) -> Duration {
+    let mut longest = Duration::ZERO;
+    for client in clients {
+        let answered = timeout(HANG, client.subscribe().changed()).await;
+        answered.expect("a client hangs").unwrap();
+        longest = longest.max(client.send_replace(Duration::ZERO));
+    }
+    longest
+}
+
+/// Takes about 10 s: it starts a cluster, and each handover waits until the former master is a fit standby.
+#[tokio::test]
+async fn design_2_no_client_hangs_in_a_planned_handover() {
+    let Some(lab) = Lab::enter() else { return };
+    raise_priority();
+    start_journal(&lab).await;
+    start_cell(&lab, A1, &[]).await;
+    start_cell(&lab, A2, &[]).await;
+    held_by(&[A1], "the start").await;
+    let writers = ADDRESSES.repeat(WRITERS_PER_ADDRESS).into_iter();
+    let writers = Vec::from_iter(writers.map(|address| start_client(address, "INCR count\r\n", true)));
+    // They send nothing, so only the old host can tell them that their connection is gone.
+    let subscribers = ADDRESSES.map(|address| start_client(address, "SUBSCRIBE news\r\n", false));
+    longest_pause(&writers).await;
+
+    let (client, mut pauses) = (client(), Vec::new());
+    for next in [A2, A1]
+        .into_iter()
+        .cycle()
+        .take(setting("VIP_HANDOVERS", 3) as usize)
+    {
+        eventually("a fit standby", PATIENCE, || {
+            client.hand_over(Some(next.name), PATIENCE)
+        })
+        .await;
+        writer_is(next).await;
+        held_by(&[next], "a handover").await;
+        let publish = async {
+            let mut publisher = CLIENT.connect(&next.at(6379)).await.unwrap();
+            while call(&mut publisher, "PUBLISH news hello").await.is_ok() {
+                sleep(RECONNECT_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = longest_pause(&subscribers) => {}
+            () = publish => panic!("the new master closed a connection"),
+        }
+        pauses.push(longest_pause(&writers).await);
+    }
+    let writes = reply(ADDRESSES[0], "GET count").await;
+    pauses.sort();
+    println!(
+        "{} handovers, {} writers, {writes} writes. The longest pause of a writer: median {:.2?}, maximum {:.2?}, above {GOAL:?} in {}",
+        pauses.len(),
+        writers.len(),
+        pauses[pauses.len() / 2],
+        pauses[pauses.len() - 1],
+        pauses.iter().filter(|pause| **pause > GOAL).count()
+    );
+}

@@ -54,6 +54,14 @@ impl<'a> Command<'a> {
         field.is_some_and(|subcommands| !subcommands.is_empty())
     }
 
+    /// The number of its arguments, including its name. A negative number is a minimum.
+    pub(crate) fn arity(&self) -> Option<i64> {
+        match self.fields.get(1) {
+            Some(Value::Int(arity)) => Some(*arity),
+            _ => None,
+        }
+    }
+
     /// Whether its first key has a fixed place among its arguments.
     pub(crate) fn names_keys(&self) -> bool {
         matches!(self.fields.get(3), Some(Value::Int(first)) if *first > 0)

@@ -265,6 +265,8 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
             }
             match judged {
                 Judged::Passes => {}
+                // The server does not run it, and answers with its own error.
+                Judged::Refused if peers.has_wrong_arity(head) => {}
                 Judged::Refused => return Verdict::Refuse(code),
                 Judged::Unseen if matches!(rule.check, Check::Script { .. }) => {
                     return Verdict::ForwardUnlessSetRepl(code);

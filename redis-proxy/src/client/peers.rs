@@ -5,8 +5,10 @@
 //! mean something in one process only.
 
 use super::faults::Faults;
+use crate::commands::ByName;
 use crate::upstream::DEFAULT_USER;
 use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -49,6 +51,7 @@ struct Shared {
     own: BTreeMap<u64, OwnConnection>,
     guarded: BTreeSet<Vec<u8>>,
     faults: Option<Faults>,
+    arities: ByName<i64>,
 }
 
 /// Has a connection be known as the proxy's own, until it is dropped.
@@ -122,6 +125,23 @@ impl Peers {
     /// What the server's version does wrong. Everything that any does, as long as it is not known.
     pub fn faults(&self) -> Faults {
         self.lock().faults.unwrap_or_default()
+    }
+
+    /// Takes the number of each command's arguments from the server's answer to `COMMAND`.
+    pub(crate) fn set_arities(&self, commands: &Value) {
+        self.lock().arities = ByName::of(commands, |command| {
+            command.arity().filter(|_| !command.has_subcommands())
+        });
+    }
+
+    /// Whether the server's own table says that it rejects the command for its number of arguments.
+    pub(crate) fn has_wrong_arity(&self, head: &RequestHead) -> bool {
+        let subcommand = head.args.get(1).map(|word| &word[..]);
+        let (arity, count) = (
+            self.lock().arities.get(head.name(), subcommand),
+            head.arg_count as i64,
+        );
+        arity.is_some_and(|arity| if arity > 0 { count != arity } else { count < -arity })
     }
 
     /// Takes in one of the proxy's own connections. What is returned MUST be dropped before the connection is closed, or another

@@ -194,7 +194,10 @@ async fn know_server(session: &Session, mut control: Control) -> io::Result<Cont
         let questions: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
         let answers = control.call_all(questions, PROVE_DEADLINE).await?;
         busy_is_no_answer(&answers)?;
-        let commands = answers.get(1).map(ServerCommands::of);
+        let commands = answers
+            .get(1)
+            .inspect(|commands| session.peers.set_arities(commands));
+        let commands = commands.map(ServerCommands::of);
         session.know_server(commands.unwrap_or_default());
     }
     Ok(control)

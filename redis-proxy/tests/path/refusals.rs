@@ -22,6 +22,51 @@ async fn refusals_come_in_their_place_in_a_pipeline() {
 }
 
 #[tokio::test]
+async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_error() {
+    let lab = Lab::new().await;
+    lab.commit_ever();
+    let (mut direct, mut client) = (lab.direct().await, lab.client().await);
+    // A dedicated connection's first reply waits until the proxy has read the server's command table.
+    let mut first = lab.client().await;
+    first.send("SELECT 1\r\nINCR n\r\n").await;
+    first.expect("+OK\r\n:1\r\n").await;
+    for command in [
+        "SLAVEOF x x x",
+        "replicaof no",
+        "MIGRATE",
+        "MIGRATE h 1 k 0",
+        "PSYNC ?",
+        "SYNC x",
+        "CONFIG REWRITE x",
+        "CONFIG SET repl-timeout",
+        "MODULE LOAD",
+        "module unload a b",
+        "ACL LOAD x",
+        "SCRIPT DEBUG SYNC x",
+        "EVAL redis.set_repl(0)",
+    ] {
+        direct.send(format!("{command}\r\n")).await;
+        client.send(format!("{command}\r\n")).await;
+        let error = direct.line().await;
+        assert!(
+            error.starts_with("-ERR wrong number of arguments"),
+            "{command}: {error}"
+        );
+        assert_eq!(client.line().await, error, "{command}");
+    }
+    for command in [
+        "SLAVEOF x x",
+        "MIGRATE h 1 k 0 1",
+        "MIGRATE h 1 k 0 1 COPY",
+        "SYNC",
+        "MODULE LOAD x",
+    ] {
+        client.send(format!("{command}\r\n")).await;
+        assert!(client.line().await.contains("is refused by Redoubt"), "{command}");
+    }
+}
+
+#[tokio::test]
 async fn what_has_many_arguments_is_read_whole() {
     let lab = Lab::new().await;
     lab.commit_ever();

@@ -205,6 +205,20 @@ pub(crate) fn refused(args: &[Vec<u8>]) -> Option<&'static str> {
             .is_some_and(|a| a.eq_ignore_ascii_case(word.as_bytes()))
     };
     let among = |i: usize, words: &[&str]| words.iter().any(|word| is(i, word));
+    let is_malformed = match args.len() {
+        count if among(0, &["replicaof", "slaveof"]) => count != 3,
+        count if is(0, "psync") || is(0, "eval") => count < 3,
+        count if is(0, "sync") => count != 1,
+        count if is(0, "migrate") => count < 6,
+        count if (is(0, "config") && is(1, "rewrite")) || (is(0, "acl") && is(1, "load")) => count != 2,
+        count if is(0, "config") && is(1, "set") => count < 4,
+        count if is(0, "module") && among(1, &["load", "loadex"]) => count < 3,
+        count if (is(0, "module") && is(1, "unload")) || (is(0, "script") && is(1, "load")) => count != 3,
+        _ => false,
+    };
+    if is_malformed {
+        return None;
+    }
     const WHOLE: &[(&str, &str)] = &[
         ("replicaof", "REPLICAOF"),
         ("slaveof", "SLAVEOF"),

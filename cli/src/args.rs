@@ -201,13 +201,16 @@ pub(crate) enum Command {
         #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
         timeout: Duration,
     },
-    /// Show who wrote when, and why that changed: the last 1,000 events.
+    /// Show which cell served when, why that changed, and the administrators' actions.
     Events {
         #[command(flatten)]
         journal: Journal,
         /// Go on with what happens later.
         #[arg(long)]
         follow: bool,
+        /// Include the administrators' actions in JSON too, and fail without the role admin.
+        #[arg(long)]
+        admin: bool,
         /// How to print it.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,

@@ -1,8 +1,11 @@
 //! `redoubt events`: who wrote when, and why that changed.
 
+mod actions;
+
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::wall;
+use actions::Actions;
 use redoubt_client::{Client, ClientError, Happened, JournalEvent};
 use redoubt_env::Env;
 use serde::Serialize;
@@ -88,17 +91,51 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
     }
 }
 
-/// Prints the last events, and with `follow` those to come.
+/// Prints the last events and admin actions in order of time, and with `follow` those to come. JSON has the actions only with `admin`,
+/// because their objects lack fields that scripts expect.
 ///
 /// # Errors
-/// When no node can tell; with `follow` only until one did.
-pub(crate) async fn run(env: &Env, client: &Client, follow: bool, output: Output) -> Result<(), Failure> {
+/// When no node can tell; with `follow` only until one did. With `admin`, also when the certificate is not an admin's.
+pub(crate) async fn run(
+    env: &Env,
+    client: &Client,
+    follow: bool,
+    admin: bool,
+    output: Output,
+) -> Result<(), Failure> {
+    let (actions, mut reader) = (Actions::new(client, output), client.audit());
+    let has_actions = (admin || output == Output::Table) && actions.fetch(&mut reader).await;
+    if admin && !has_actions {
+        return Err(Failure::failed(
+            "only an admin may see the admin actions: use an admin's certificate, or leave out --admin",
+        ));
+    }
+    let printed = tokio::select! {
+        biased; // only the events end
+        printed = print_events(env, client, follow, output, &actions) => printed,
+        never = actions.follow(env, &mut reader), if follow && has_actions => match never {},
+    };
+    actions.print_all();
+    if printed.is_ok() {
+        actions.note_missing();
+    }
+    printed
+}
+
+async fn print_events(
+    env: &Env,
+    client: &Client,
+    follow: bool,
+    output: Output,
+    actions: &Actions,
+) -> Result<(), Failure> {
     let (mut last, mut was_told) = (0, false);
     loop {
         let told = client
             .events(last, follow, |event| {
                 last = event.number;
                 was_told = true;
+                actions.print_until(event.at);
                 output::line(&line(output::name_of(client.journal()), &event, output));
                 true
             })

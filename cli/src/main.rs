@@ -76,7 +76,7 @@ fn report(failure: &Failure) -> ExitCode {
 }
 
 fn client(env: &Env, journal: Journal) -> Client {
-    Client::new(
+    Client::for_admin(
         env.clone(),
         ClientConfig {
             endpoints: journal.endpoints,
@@ -197,8 +197,9 @@ async fn run(env: &Env, command: Command) -> Result<(), Failure> {
         Command::Events {
             journal,
             follow,
+            admin,
             output,
-        } => events::run(env, &client(env, journal), follow, output).await,
+        } => events::run(env, &client(env, journal), follow, admin, output).await,
         Command::Failover { journal, to } => failover::run(env, &client(env, journal), to.as_deref()).await,
         Command::Archive { command } => match command {
             ArchiveCommand::List { of } => archive::list(of).await,

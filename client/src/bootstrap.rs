@@ -113,8 +113,8 @@ fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
         if !seed.is_some_and(|s| s.members.iter().any(|m| m.node == node.node)) {
             let message = format!(
                 "node `{}` ({}) was wiped or replaced: cluster {cluster} does not know this incarnation, so it \
-                 must be added as a new member",
-                node.name, node.address
+                 must be added as a new member: redoubt member replace {} {}",
+                node.name, node.address, node.name, node.address
             );
             return refuse(Reason::NotBootstrapped, message);
         }

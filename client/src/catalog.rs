@@ -38,7 +38,7 @@ impl Client {
             journal: journal.clone(),
             cluster: None,
         };
-        Client::new(self.inner.env.clone(), config)
+        Client::with_user_agent(self.inner.env.clone(), config, nodes.user_agent)
     }
 
     /// Explains a final refusal that means that this client's named journal is not there. `None` for all other refusals.

@@ -133,10 +133,23 @@ pub(crate) enum Answered<T> {
 
 impl Client {
     /// A client of the nodes in `config`. Does no I/O: connections are made when they are first needed.
-    pub fn new(env: Env, mut config: ClientConfig) -> Self {
+    pub fn new(env: Env, config: ClientConfig) -> Self {
+        Client::with_user_agent(env, config, None)
+    }
+
+    /// As [`Client::new`], for an administrator's command. The nodes record its reads, with any certificate and without TLS.
+    pub fn for_admin(env: Env, config: ClientConfig) -> Self {
+        Client::with_user_agent(env, config, Some(redoubt_proto::ADMIN_USER_AGENT))
+    }
+
+    pub(crate) fn with_user_agent(
+        env: Env,
+        mut config: ClientConfig,
+        user_agent: Option<&'static str>,
+    ) -> Self {
         // A list that ends in a comma names no further node.
         config.endpoints.retain(|endpoint| !endpoint.is_empty());
-        let nodes = Nodes::new(env.clone(), config.endpoints);
+        let nodes = Nodes::new(env.clone(), config.endpoints).with_user_agent(user_agent);
         let cluster = config.cluster.map_or_else(OnceLock::new, OnceLock::from);
         let journal = config.journal.as_str().to_owned();
         Client {

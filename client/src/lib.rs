@@ -7,7 +7,9 @@
 mod address;
 mod client;
 mod nodes;
+mod tls_probe;
 
+mod audit;
 mod bootstrap;
 mod catalog;
 mod cells;
@@ -32,6 +34,7 @@ mod refusal;
 
 pub use address::{parse_address, parse_listed_address, refuse_url};
 pub use append::{AppendStart, Appended, Appender};
+pub use audit::{AdminAction, AuditBatch, AuditReader};
 pub use base::{BaseReader, Chunks};
 pub use catalog::{JournalCopy, JournalList, ListedJournal};
 pub use catch_up::CatchUp;

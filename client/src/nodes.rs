@@ -3,8 +3,10 @@
 
 use crate::health::{Health, Hunt, Next, Want};
 use crate::printable::printable;
+use crate::tls_probe::TlsProbe;
 use hyper_util::rt::TokioIo;
 use redoubt_env::{Env, planted};
+use redoubt_proto::v1::audit_client::AuditClient;
 use redoubt_proto::v1::catalog_client::CatalogClient;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
@@ -14,13 +16,17 @@ use redoubt_types::limits::{
 };
 use std::error::Error;
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Response, Status};
+use tonic::{Code, ConnectError, Response, Status};
 
 /// What the text of a fault begins with that no node will answer otherwise: the certificate's role does not cover the request.
 pub(crate) const FORBIDDEN: &str = "forbidden: ";
+
+const TLS_REQUIRED: &str = "the node requires TLS: set REDOUBT_CLUSTER_CA, REDOUBT_CLUSTER_CERT and REDOUBT_CLUSTER_KEY, or \
+    --cluster-ca, --cluster-cert and --cluster-key";
 
 /// Why a node gave no usable answer, for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +52,8 @@ impl From<Status> for Fault {
             text.push_str(" (the node speaks no TLS)");
         } else if text.contains("received fatal alert") {
             text.push_str(" (the node refuses this program's certificate: --cluster-cert)");
+        } else if text.contains("not valid for name") {
+            text.push_str(" (connect by one of those names, or renew the node's certificate with `redoubt certs --node`)");
         }
         if text.is_empty() {
             text = format!("gRPC status {:?}", status.code());
@@ -70,6 +78,9 @@ pub(crate) struct Nodes {
     learned: [OnceLock<String>; LEARNED_MAX],
     channels: Vec<OnceLock<Channel>>,
     health: Mutex<Health>,
+    pub(crate) user_agent: Option<&'static str>,
+    /// Whether the latest connection was answered in TLS, although this program does not use TLS.
+    saw_tls_alert: Arc<AtomicBool>,
 }
 
 impl Nodes {
@@ -87,7 +98,13 @@ impl Nodes {
             learned: [const { OnceLock::new() }; LEARNED_MAX],
             channels,
             health,
+            user_agent: None,
+            saw_tls_alert: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_user_agent(self, user_agent: Option<&'static str>) -> Self {
+        Nodes { user_agent, ..self }
     }
 
     /// How many nodes are configured.
@@ -217,6 +234,11 @@ impl Nodes {
         Ok(CatalogClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
+    /// The audit service of a node.
+    pub(crate) fn audit(&self, node: usize) -> Result<AuditClient<Channel>, Fault> {
+        Ok(AuditClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
+    }
+
     /// Awaits the answer of one RPC, for `within` at most.
     pub(crate) async fn within<T>(
         &self,
@@ -225,9 +247,18 @@ impl Nodes {
     ) -> Result<T, Fault> {
         match self.env.timeout(within, rpc).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if self.is_for_lack_of_tls(&status) => Err(Fault(TLS_REQUIRED.to_owned())),
             Ok(Err(status)) => Err(status.into()),
             Err(elapsed) => Err(Fault(elapsed.to_string())),
         }
+    }
+
+    /// A node's own answer has no source, and a node that is down fails in `connect`.
+    fn is_for_lack_of_tls(&self, status: &Status) -> bool {
+        let mut causes = std::iter::successors(status.source(), |e| (*e).source());
+        self.saw_tls_alert.load(Ordering::Relaxed)
+            && status.source().is_some()
+            && !causes.any(|cause| cause.is::<ConnectError>())
     }
 
     fn channel(&self, node: usize) -> Result<Channel, Fault> {
@@ -248,13 +279,17 @@ impl Nodes {
             .http2_keep_alive_interval(KEEPALIVE_EVERY)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
+        let endpoint = match self.user_agent {
+            Some(agent) => endpoint.user_agent(agent).map_err(|e| Fault(e.to_string()))?,
+            None => endpoint,
+        };
+        let saw_alert = self.saw_tls_alert.clone();
         let (env, address) = (self.env.clone(), self.endpoint(node).to_owned());
         let connector = tower::service_fn(move |_: Uri| {
-            let (env, address) = (env.clone(), address.clone());
+            let (env, address, saw_alert) = (env.clone(), address.clone(), saw_alert.clone());
             async move {
-                env.connect_to_node(&address, CONNECT_DEADLINE)
-                    .await
-                    .map(TokioIo::new)
+                let conn = env.connect_to_node(&address, CONNECT_DEADLINE).await;
+                conn.map(|conn| TokioIo::new(TlsProbe::new(conn, saw_alert)))
             }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))

@@ -269,3 +269,15 @@ async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_no
         "{described:?}"
     );
 }
+
+#[tokio::test]
+async fn a_node_of_an_earlier_release_is_reported_as_lacking_admin_actions() {
+    // The fake has no audit service.
+    let fake = Fake::cluster(3).await;
+    let batch = fake.client().audit().read().await;
+    assert!(batch.actions.is_empty() && !batch.is_forbidden);
+    assert_eq!(batch.missing.len(), 3);
+    for (_, why) in batch.missing {
+        assert!(why.to_string().contains("does not record them"), "{why}");
+    }
+}

@@ -21,6 +21,9 @@ pub const ADOPTING: &str = "adopting";
 /// That state from then on, until a proxy serves.
 pub const ADOPTED: &str = "adopted";
 
+/// How the `user-agent` of an administrator's command begins. Nodes record the reads of such a caller, whatever its certificate.
+pub const ADMIN_USER_AGENT: &str = "redoubt-admin";
+
 mod codec;
 mod convert;
 

@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::io;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use std::net::IpAddr;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// What an organization in a certificate's subject begins with that is a role.
 pub(crate) const PREFIX: &str = "redoubt:";
@@ -81,6 +82,24 @@ impl Caller {
     pub fn of_pem(pem: &[u8]) -> io::Result<Caller> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem).map_err(io::Error::other)?;
         Caller::of(&pem.contents)
+    }
+
+    /// The DNS names and IP addresses for which the first certificate of a PEM file is valid.
+    ///
+    /// # Errors
+    /// When the file holds no certificate.
+    pub fn hosts_of_pem(pem: &[u8]) -> io::Result<Vec<String>> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(pem).map_err(io::Error::other)?;
+        let certificate = pem.parse_x509().map_err(io::Error::other)?;
+        let extension = certificate.subject_alternative_name().map_err(io::Error::other)?;
+        let names = extension.iter().flat_map(|found| &found.value.general_names);
+        let hosts = names.filter_map(|name| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+            GeneralName::IPAddress(ip) => Some(IpAddr::from(<[u8; 16]>::try_from(ip).ok()?).to_string()),
+            _ => None,
+        });
+        Ok(hosts.collect())
     }
 
     /// Also returns whether any grant names journals, including a grant whose role is unknown.

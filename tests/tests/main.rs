@@ -6,6 +6,7 @@
     reason = "tests drive real clocks, sockets and processes, and fail by panicking"
 )]
 
+mod admin_actions;
 mod adopt;
 mod archive;
 mod asked;
@@ -57,6 +58,7 @@ mod manual;
 mod members;
 mod membership;
 mod merge;
+mod messages;
 mod metrics;
 mod no_acked_write_lost;
 mod other_ways;

@@ -4,7 +4,7 @@ mod table;
 mod view;
 
 use crate::args::Journal;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::journal::list::Summary;
 use crate::output::{self, Output};
 use redoubt_client::{Client, ClientError, Reason};
@@ -13,6 +13,10 @@ use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::time::Duration;
 use view::{Asked, Strays, View};
+
+/// A wiped node looks like a new node.
+const IF_WIPED: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
+    --endpoints, and run `redoubt member replace`";
 
 /// Prints how the cluster is, as far as its nodes answer.
 ///
@@ -55,7 +59,27 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     if let Some(strays) = strays {
         return Err(Failure::failed(strays.to_string()));
     }
+    note_wiped(&asked);
     verdict(&asked, &view, wanted, &endpoints)
+}
+
+/// Names the next step for an empty node that stands in a member's place.
+fn note_wiped(asked: &[Asked]) {
+    let answers = || {
+        asked
+            .iter()
+            .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)))
+    };
+    for (endpoint, empty) in answers().filter(|(_, status)| status.identity.cluster.is_none()) {
+        let mut members = answers().flat_map(|(_, status)| &status.members);
+        let empty = &empty.identity;
+        if let Some(old) = members.find(|member| member.name == empty.name && member.node != empty.node) {
+            let name = &old.name;
+            output::note(&format!(
+                "warning: {name} has lost its data: run `redoubt member replace {name} {endpoint}`, and do not bootstrap it"
+            ));
+        }
+    }
 }
 
 /// A node reports its status even for a journal that it lacks, so this asks whether a named journal exists.
@@ -77,7 +101,14 @@ fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &
     let why = if view.confirmed {
         return Ok(());
     } else if answered == 0 {
-        "no journal node answers: check --endpoints, and that the nodes run".to_owned()
+        let errors = asked.iter().filter_map(|(_, status)| status.as_ref().err());
+        match errors
+            .map(failure::why)
+            .find(|why| why.contains("TLS") || why.contains("certificate"))
+        {
+            Some(why) => format!("no journal node answers: {why}"),
+            None => "no journal node answers: check --endpoints, and that the nodes run".to_owned(),
+        }
     } else if view.cluster.is_some() {
         "no quorum confirms the tail: a majority of the journal nodes must run and reach each other"
             .to_owned()
@@ -87,11 +118,11 @@ fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &
         // Bootstrapped, they would be another one.
         format!("none of the nodes that answer belongs to cluster {wanted}: did they lose their disks?")
     } else if answered == asked.len() {
-        format!("the nodes are no cluster yet: redoubt bootstrap --endpoints {endpoints}")
+        format!("the nodes are no cluster yet: redoubt bootstrap --endpoints {endpoints}\n{IF_WIPED}")
     } else {
         format!(
             "none of the nodes that answer belongs to a cluster: if all are new, start the others, then redoubt bootstrap \
-             --endpoints {endpoints}"
+             --endpoints {endpoints}\n{IF_WIPED}"
         )
     };
     Err(Failure::unavailable(why))

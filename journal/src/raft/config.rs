@@ -119,7 +119,9 @@ impl NodeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The node has no cluster yet.
-    #[error("the node belongs to no cluster yet: bootstrap it")]
+    #[error(
+        "the node belongs to no cluster yet: bootstrap it only if all nodes are new; if it lost its data, run `redoubt member replace`"
+    )]
     NotBootstrapped,
     /// Another node leads, or none does.
     #[error("this node is not the leader")]

@@ -24,7 +24,7 @@ use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
 /// The operator's state. A write there starts servers with any settings on every host, so it needs the role admin.
-const OPERATOR_JOURNAL: &str = "operator";
+pub(super) const OPERATOR_JOURNAL: &str = "operator";
 
 /// A connection that has passed the TLS handshake, if there is one.
 pub(super) struct Accepted {
@@ -57,7 +57,11 @@ impl Door {
             Box::pin(async move {
                 let (conn, caller) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
                     let host = host_of(&address);
-                    paced.warn(format!("a connection from {host} was refused: {error}"));
+                    let hint = match error.to_string().contains("InvalidContentType") {
+                        true => " (it does not use TLS: give that program --cluster-ca, --cluster-cert and --cluster-key)",
+                        false => "",
+                    };
+                    paced.warn(format!("a connection from {host} was refused: {error}{hint}"));
                 })?;
                 let host = host_of(&address).to_owned();
                 let over_budget = Box::pin(async move {
@@ -156,6 +160,21 @@ impl Access {
         self.peer.account.clone()
     }
 
+    /// The common name of the caller's certificate. `None` without TLS.
+    pub(super) fn caller_name(&self) -> Option<&str> {
+        Some(&self.peer.caller.as_ref()?.name)
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.peer.address
+    }
+
+    /// Whether the caller's certificate has the role admin in `journal`.
+    pub(super) fn is_admin_of(&self, journal: &str) -> bool {
+        let caller = self.peer.caller.as_ref();
+        caller.is_some_and(|known| known.may_in(Role::Admin, journal))
+    }
+
     /// Whether the caller has the role in `journal`.
     pub(super) fn covers(&self, journal: &str) -> bool {
         self.peer
@@ -191,7 +210,8 @@ impl Access {
             return Ok(());
         };
         let why = format!("{known}; {rule}");
-        self.paced.warn(format!("refused: {why}"));
+        let host = host_of(&self.peer.address);
+        self.paced.warn(format!("refused: {why} (from {host})"));
         Err(Status::permission_denied(why))
     }
 }

@@ -15,6 +15,7 @@ pub(super) mod survey;
 
 pub(super) use slot::{CopyState, OpenCopy, Slot};
 
+use super::audit::AuditLog;
 use crate::budget::Budget;
 use crate::catalog::{Catalog, DEFAULT_NUMBER};
 use crate::raft::{DiskNeeds, NodeConfig, Peers};
@@ -42,6 +43,7 @@ pub(super) struct Host {
     pub(super) disk_needs: DiskNeeds,
     /// The memory of all readers.
     pub(super) budget: Budget,
+    pub(super) audit: AuditLog,
     peers: Peers,
     opening: Semaphore,
     named: Mutex<NamedSlots>,
@@ -63,6 +65,7 @@ impl Host {
             surveys: Surveys::default(),
             disk_needs: DiskNeeds::default(),
             budget: Budget::new(config.limits.reader_memory_bytes()),
+            audit: AuditLog::new(&env),
             opening: Semaphore::new(OPENING_MAX),
             named: Mutex::default(),
             env,

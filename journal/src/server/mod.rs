@@ -2,6 +2,7 @@
 
 mod answer;
 mod appends;
+mod audit;
 mod base;
 mod cells;
 mod channel;
@@ -12,6 +13,7 @@ mod journal;
 mod listing;
 mod meter;
 mod metrics;
+mod own_certificate;
 mod port;
 mod quota;
 mod replicas;
@@ -142,6 +144,7 @@ async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
         }
     }
     let listener = port::listen(host).await?;
+    own_certificate::check(host);
     let announcing = async {
         // A rolling restart stops the next node once this one is ready.
         let opened = async {

@@ -9,6 +9,7 @@ use crate::raft::{NodeError, frames};
 use futures_util::stream::{self, Stream, StreamExt};
 use futures_util::{FutureExt, TryFutureExt};
 use redoubt_env::Env;
+use redoubt_proto::v1::audit_server::AuditServer;
 use redoubt_proto::v1::catalog_server::CatalogServer;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::groups_server::GroupsServer;
@@ -146,6 +147,7 @@ pub(super) async fn serve(
         .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(CatalogServer::new(router.clone()))
+        .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
         .serve_with_incoming(incoming(&host.env, listener, life, to_frames));
     tokio::select! {

@@ -2,6 +2,7 @@
 //!
 //! A wrong route can't mix journals: the copy checks the request's journal and cluster id again.
 
+mod audit;
 mod catalog;
 mod cluster;
 mod groups;

@@ -14,6 +14,21 @@ use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Adds the setting that cures a refused login.
+fn with_next_step(error: live::LiveError) -> live::LiveError {
+    let live::LiveError::Refused(why) = &error else {
+        return error;
+    };
+    let next_step = match why.split(' ').next() {
+        Some("NOAUTH") => "give the replay the server's password with replica-password-file",
+        Some("WRONGPASS") => "correct the replay's replica-user or replica-password-file",
+        Some("NOPERM") => "allow PING, REPLCONF and PSYNC for the replay's replica-user",
+        _ if why.contains("without any password configured") => "remove the replay's replica-password-file",
+        _ => return error,
+    };
+    live::LiveError::Refused(format!("{why} ({next_step})"))
+}
+
 /// The servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> Servers<'_> {
     Servers {
@@ -95,7 +110,7 @@ impl Fold<'_> {
             }
             source => FoldError::Live {
                 server: server.to_string(),
-                source,
+                source: with_next_step(source),
             },
         })?;
         let committed = self.wait_until_committed(server, &live).await?;
@@ -118,7 +133,7 @@ impl Fold<'_> {
         let read = live::stream(&env, &master.address, self.auth_for(master), part).await;
         read.map_err(|source| FoldError::Live {
             server: master.to_string(),
-            source,
+            source: with_next_step(source),
         })
     }
 

@@ -33,6 +33,17 @@ fn unknown(name: &JournalName) -> Refusal {
     refusal(Reason::UnknownJournal, format!("there is no journal \"{name}\""))
 }
 
+/// A quota, for the record of admin actions.
+fn quota_shown(quota: Option<v1::Quota>) -> String {
+    let quota = quota_from(quota);
+    let shown = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |bytes| format!("{bytes} bytes"));
+    format!(
+        "disk {}, rate {}",
+        shown(quota.disk_bytes),
+        shown(quota.bytes_per_second)
+    )
+}
+
 impl Router {
     /// Refuses unless the node at `address` can read a log that has a catalog.
     pub(super) async fn knows_catalogs(&self, name: &str, address: &str) -> Result<(), Refusal> {
@@ -164,7 +175,19 @@ impl Catalog for Router {
         request: Request<v1::CreateJournalRequest>,
     ) -> Answer<v1::CreateJournalResponse> {
         let default = self.default_copy(&request)?;
+        let r = request.get_ref();
+        let action = format!(
+            "create the journal {}: {}",
+            meant(&r.journal),
+            quota_shown(r.quota)
+        );
+        let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
         let created = self.create(&default.node, request.into_inner()).await;
+        match &created {
+            // The operator asks for its journals at each start.
+            Ok(true) => action.discard(),
+            created => action.answered(created.as_ref().err()),
+        }
         Ok(Response::new(v1::CreateJournalResponse {
             existed: created == Ok(true),
             refused: created.err(),
@@ -176,13 +199,21 @@ impl Catalog for Router {
         request: Request<v1::DeleteJournalRequest>,
     ) -> Answer<v1::DeleteJournalResponse> {
         let default = self.default_copy(&request)?;
+        let journal = meant(&request.get_ref().journal);
+        let action = format!("delete the journal {journal}");
+        let action = self.0.audit.begin_in_catalog(&request, journal, &action)?;
         let refused = self.delete(&default.node, request.into_inner()).await.err();
+        action.answered(refused.as_ref());
         Ok(Response::new(v1::DeleteJournalResponse { refused }))
     }
 
     async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> Answer<v1::SetQuotaResponse> {
         let default = self.default_copy(&request)?;
+        let r = request.get_ref();
+        let action = format!("set the quota of {}: {}", meant(&r.journal), quota_shown(r.quota));
+        let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
         let refused = self.change_quota(&default.node, request.into_inner()).await.err();
+        action.answered(refused.as_ref());
         Ok(Response::new(v1::SetQuotaResponse { refused }))
     }
 

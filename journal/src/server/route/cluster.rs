@@ -4,9 +4,11 @@ use super::{Answer, Answers, Router};
 use crate::catalog::member_from;
 use crate::raft::{Change, Changing};
 use crate::segment::SeedMember;
+use crate::server::audit;
 use redoubt_proto::v1::cluster_server::Cluster;
 use redoubt_proto::{InvalidField, v1};
-use tonic::{Request, Response};
+use redoubt_types::JournalName;
+use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 fn member(field: &'static str, member: Option<&v1::Member>) -> Result<SeedMember, InvalidField> {
@@ -26,6 +28,41 @@ fn change_of(change: Option<&v1::change_member_request::Change>) -> Result<Chang
     })
 }
 
+/// A change, for the record of admin actions.
+fn change_shown(change: Result<&Change, &InvalidField>) -> String {
+    match change {
+        Ok(Change::Add(new)) => format!("add the member {} at {}", new.name, new.address),
+        Ok(Change::Remove(old)) => format!("remove the member {old}"),
+        Ok(Change::Replace { old, new }) => {
+            format!("replace the member {old} by {} at {}", new.name, new.address)
+        }
+        Ok(Change::Move { name, at }) => format!("move the member {name} to {}", at.address),
+        Ok(Change::Align(_)) | Err(_) => "change the members".to_owned(),
+    }
+}
+
+impl Router {
+    /// Takes a step of a change of members, and records the request.
+    async fn change_and_record<T>(
+        &self,
+        request: &Request<T>,
+        cluster: &str,
+        change: Result<Change, InvalidField>,
+    ) -> Result<Result<Changing, v1::Refusal>, Status> {
+        let default = self.default_copy(request)?;
+        let action = self
+            .0
+            .audit
+            .begin(request, JournalName::DEFAULT, &change_shown(change.as_ref()))?;
+        let changing = self.change(&default.node, cluster, change).await;
+        match &changing {
+            Ok(Changing::GoesOn(_)) => action.end(audit::Outcome::Started),
+            changing => action.answered(changing.as_ref().err()),
+        }
+        Ok(changing)
+    }
+}
+
 #[tonic::async_trait]
 impl Cluster for Router {
     type CheckStream = Answers<v1::CheckResponse>;
@@ -40,16 +77,31 @@ impl Cluster for Router {
 
     async fn check(&self, request: Request<v1::CheckRequest>) -> Answer<Self::CheckStream> {
         let copy = self.copy(&request, |r| &r.journal)?;
+        let action = self
+            .0
+            .audit
+            .begin(&request, &request.get_ref().journal, "verify the node's files")?;
+        action.end(audit::Outcome::Started);
         let answer = copy.cluster.check(request).instrument(copy.span.clone()).await?;
         Ok(answer.map(|answers| copy.while_open(answers)))
     }
 
     async fn bootstrap(&self, request: Request<v1::BootstrapRequest>) -> Answer<v1::BootstrapResponse> {
-        self.default_copy(&request)?.cluster.bootstrap(request).await
+        let default = self.default_copy(&request)?;
+        let action = format!("bootstrap the cluster {}", request.get_ref().cluster_id);
+        let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
+        let answer = default.cluster.bootstrap(request).await?;
+        action.answered(answer.get_ref().refused.as_ref());
+        Ok(answer)
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Answer<v1::JoinResponse> {
-        self.default_copy(&request)?.cluster.join(request).await
+        let default = self.default_copy(&request)?;
+        let action = format!("join the cluster {}", request.get_ref().cluster_id);
+        let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
+        let answer = default.cluster.join(request).await?;
+        action.answered(answer.get_ref().refused.as_ref());
+        Ok(answer)
     }
 
     async fn replace_member(
@@ -57,10 +109,12 @@ impl Cluster for Router {
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Answer<v1::ReplaceMemberResponse> {
         use v1::replace_member_response::Outcome;
-        let default = self.default_copy(&request)?;
-        let r = request.into_inner();
-        let change = member("new", r.new.as_ref()).map(|new| Change::Replace { old: r.old, new });
-        let outcome = match self.change(&default.node, &r.cluster_id, change).await {
+        let r = request.get_ref();
+        let change = member("new", r.new.as_ref()).map(|new| Change::Replace {
+            old: r.old.clone(),
+            new,
+        });
+        let outcome = match self.change_and_record(&request, &r.cluster_id, change).await? {
             Ok(Changing::Done) => Outcome::Done(true),
             Ok(Changing::GoesOn(how_far)) => Outcome::GoesOn(how_far),
             Err(refused) => Outcome::Refused(refused),
@@ -75,12 +129,9 @@ impl Cluster for Router {
         request: Request<v1::ChangeMemberRequest>,
     ) -> Answer<v1::ChangeMemberResponse> {
         use v1::change_member_response::Outcome;
-        let default = self.default_copy(&request)?;
-        let r = request.into_inner();
-        let outcome = match self
-            .change(&default.node, &r.cluster_id, change_of(r.change.as_ref()))
-            .await
-        {
+        let r = request.get_ref();
+        let change = change_of(r.change.as_ref());
+        let outcome = match self.change_and_record(&request, &r.cluster_id, change).await? {
             Ok(Changing::Done) => Outcome::Done(true),
             Ok(Changing::GoesOn(how_far)) => Outcome::GoesOn(how_far),
             Err(refused) => Outcome::Refused(refused),

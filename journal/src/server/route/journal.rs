@@ -61,10 +61,21 @@ impl Journal for Router {
         request: Request<v1::AcquireWriterRequest>,
     ) -> Answer<v1::AcquireWriterResponse> {
         let copy = self.copy(&request, |r| &r.journal)?;
-        copy.journal
+        let action =
+            self.0
+                .audit
+                .begin_if_admin(&request, &request.get_ref().journal, "become the writer")?;
+        let answer = copy
+            .journal
             .acquire_writer(request)
             .instrument(copy.span.clone())
-            .await
+            .await?;
+        match &answer.get_ref().outcome {
+            // A standby is refused for as long as another cell serves.
+            Some(v1::acquire_writer_response::Outcome::Refused(_)) => action.discard(),
+            _ => action.answered(None),
+        }
+        Ok(answer)
     }
 
     async fn renew_writer(
@@ -113,6 +124,9 @@ impl Journal for Router {
 
     async fn tail(&self, request: Request<v1::TailRequest>) -> Answer<Self::TailStream> {
         let copy = self.copy(&request, |r| &r.journal)?;
+        self.0
+            .audit
+            .record_read(&request, &request.get_ref().journal, "read the stream")?;
         let answer = copy.journal.tail(request).await?;
         Ok(answer.map(|answers| copy.while_open(answers)))
     }
@@ -145,10 +159,19 @@ impl Journal for Router {
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Answer<v1::HandOverResponse> {
         let copy = self.copy(&request, |r| &r.journal)?;
-        copy.journal
+        let r = request.get_ref();
+        let action = format!("hand over to {}", r.to.as_deref().unwrap_or("any fit cell"));
+        let action = self.0.audit.begin(&request, &r.journal, &action)?;
+        let answer = copy
+            .journal
             .hand_over(request)
             .instrument(copy.span.clone())
-            .await
+            .await?;
+        action.answered(match &answer.get_ref().outcome {
+            Some(v1::hand_over_response::Outcome::Refused(refused)) => Some(refused),
+            _ => None,
+        });
+        Ok(answer)
     }
 
     async fn report_replicas(
@@ -164,16 +187,28 @@ impl Journal for Router {
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> Answer<Self::GetBaseStream> {
         let copy = self.copy(&request, |r| &r.journal)?;
+        self.0
+            .audit
+            .record_read(&request, &request.get_ref().journal, "read a base")?;
         let answer = copy.journal.get_base(request).await?;
         Ok(answer.map(|answers| copy.while_open(answers)))
     }
 
     async fn commit_base(&self, request: Request<v1::CommitBaseRequest>) -> Answer<v1::CommitBaseResponse> {
         let copy = self.copy(&request, |r| &r.journal)?;
-        copy.journal
+        let r = request.get_ref();
+        let action = match r.adopt_as {
+            Some(_) => "adopt a server's dataset",
+            None => "commit a base",
+        };
+        let action = self.0.audit.begin_if_admin(&request, &r.journal, action)?;
+        let answer = copy
+            .journal
             .commit_base(request)
             .instrument(copy.span.clone())
-            .await
+            .await?;
+        action.answered(answer.get_ref().refused.as_ref());
+        Ok(answer)
     }
 
     async fn offer_fold(&self, request: Request<v1::OfferFoldRequest>) -> Answer<v1::OfferFoldResponse> {
@@ -194,6 +229,16 @@ impl Journal for Router {
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Answer<v1::CompactResponse> {
         let copy = self.copy(&request, |r| &r.journal)?;
-        copy.journal.compact(request).instrument(copy.span.clone()).await
+        let action = self
+            .0
+            .audit
+            .begin(&request, &request.get_ref().journal, "request a compaction")?;
+        let answer = copy
+            .journal
+            .compact(request)
+            .instrument(copy.span.clone())
+            .await?;
+        action.answered(answer.get_ref().refused.as_ref());
+        Ok(answer)
     }
 }

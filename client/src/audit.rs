@@ -1,0 +1,140 @@
+//! Collects the administrators' actions from all nodes. Each node knows only the requests that it served.
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::nodes::Fault;
+use crate::printable::printable;
+use crate::refusal::Refused;
+use futures_util::future::join_all;
+use redoubt_proto::v1;
+use redoubt_types::WallTime;
+use redoubt_types::limits::RPC_DEADLINE;
+use std::collections::BTreeMap;
+use tonic::{Code, Response};
+
+/// A request of an administrator. Its texts have their control characters escaped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AdminAction {
+    /// The node's wall clock when the request arrived.
+    pub at: WallTime,
+    /// The node that served the request.
+    pub node: String,
+    /// The common name of the caller's certificate. `None` without TLS.
+    pub caller: Option<String>,
+    /// The caller's `host:port`.
+    pub address: String,
+    /// The journal that the request concerned.
+    pub journal: String,
+    /// The request, for people.
+    pub action: String,
+    /// `done`, `started`, `refused: REASON` or `unknown: REASON`.
+    pub outcome: String,
+}
+
+/// The result of [`AuditReader::read`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct AuditBatch {
+    /// The new actions, oldest first.
+    pub actions: Vec<AdminAction>,
+    /// The endpoints whose actions are missing, each with the reason.
+    pub missing: Vec<(String, ClientError)>,
+    /// Whether a node refused because this client's certificate is not an admin's.
+    pub is_forbidden: bool,
+}
+
+/// Reads each action once.
+pub struct AuditReader {
+    client: Client,
+    /// The last action number of each run of a node.
+    seen: BTreeMap<u64, u64>,
+}
+
+impl Client {
+    /// A reader of the administrators' actions on this journal.
+    pub fn audit(&self) -> AuditReader {
+        AuditReader {
+            client: self.clone(),
+            seen: BTreeMap::new(),
+        }
+    }
+}
+
+impl AuditReader {
+    /// Asks the configured nodes and all other members for the actions since the last call.
+    pub async fn read(&mut self) -> AuditBatch {
+        let configured = self.client.nodes();
+        let (mut answers, members) = tokio::join!(
+            join_all((0..configured).map(|node| self.ask(node))),
+            self.client.members()
+        );
+        let others = members.into_iter().filter(|node| *node >= configured);
+        answers.extend(join_all(others.map(|node| self.ask(node))).await);
+        let mut batch = AuditBatch::default();
+        for (node, answer) in answers {
+            match answer {
+                Ok(Some(list)) => self.take(list, &mut batch.actions),
+                Ok(None) => batch.is_forbidden = true,
+                Err(error) => {
+                    let endpoint = self.client.inner.nodes.endpoint(node);
+                    batch.missing.push((endpoint.to_owned(), error));
+                }
+            }
+        }
+        batch.actions.sort_by_key(|action| action.at);
+        batch
+    }
+
+    /// `None` means that the certificate's role does not cover the request.
+    async fn ask(&self, node: usize) -> (usize, Result<Option<v1::ListActionsResponse>, ClientError>) {
+        let inner = &self.client.inner;
+        let request = v1::ListActionsRequest {
+            cluster_id: inner.cluster_id(),
+            journal: inner.journal.clone(),
+            seen: self.seen.clone().into_iter().collect(),
+        };
+        let asked = async {
+            let mut audit = inner.nodes.audit(node)?;
+            let call = async {
+                match audit.list_actions(request).await {
+                    Err(status) if status.code() == Code::PermissionDenied => Ok(Response::new(Ok(None))),
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        let fault = Fault("its version does not record them".to_owned());
+                        Ok(Response::new(Err(fault)))
+                    }
+                    answer => answer.map(|answer| answer.map(|list| Ok(Some(list)))),
+                }
+            };
+            inner.nodes.within(RPC_DEADLINE, call).await?
+        };
+        let answer = match asked.await {
+            Ok(Some(v1::ListActionsResponse {
+                refused: Some(refused),
+                ..
+            })) => Err(Refused::from_wire(&refused).into()),
+            answer => answer.map_err(|fault| ClientError::Unavailable(fault.0)),
+        };
+        (node, answer)
+    }
+
+    fn take(&mut self, list: v1::ListActionsResponse, actions: &mut Vec<AdminAction>) {
+        let last = self.seen.entry(list.run).or_default();
+        for action in list.actions {
+            // Two endpoints may lead to the same node.
+            if action.number <= *last {
+                continue;
+            }
+            *last = action.number;
+            actions.push(AdminAction {
+                at: WallTime::from_ms(action.at_wall_ms),
+                node: printable(&list.node),
+                caller: action.caller.as_deref().map(printable),
+                address: printable(&action.address),
+                journal: printable(&action.journal),
+                action: printable(&action.action),
+                outcome: printable(&action.outcome),
+            });
+        }
+    }
+}

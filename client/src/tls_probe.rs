@@ -1,0 +1,84 @@
+//! Notices that a node answers a plain connection in TLS.
+//!
+//! Such a node sends an alert and closes. HTTP/2 reports a broken pipe, a reset or a bad frame, depending on the timing.
+
+use redoubt_env::net::Conn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The first byte of a TLS alert. An HTTP/2 server begins with a short frame, whose first byte is zero.
+const TLS_ALERT: u8 = 21;
+
+/// A connection that records whether its first incoming byte begins a TLS alert.
+pub(crate) struct TlsProbe {
+    conn: Box<dyn Conn>,
+    /// `None` after the first byte.
+    saw_alert: Option<Arc<AtomicBool>>,
+}
+
+impl TlsProbe {
+    pub(crate) fn new(conn: Box<dyn Conn>, saw_alert: Arc<AtomicBool>) -> Self {
+        let saw_alert = Some(saw_alert);
+        TlsProbe { conn, saw_alert }
+    }
+
+    /// Hides a failed write until the first byte is read. HTTP/2 would give up without reading the alert. Its read then fails too.
+    fn defer_error(&self, written: io::Result<usize>, bytes: impl FnOnce() -> usize) -> io::Result<usize> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset};
+        match written {
+            Err(e) if self.saw_alert.is_some() && matches!(e.kind(), BrokenPipe | ConnectionReset) => {
+                Ok(bytes())
+            }
+            written => written,
+        }
+    }
+}
+
+impl AsyncRead for TlsProbe {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.conn).poll_read(cx, buf))?;
+        if let Some(&first) = buf.filled().get(before)
+            && let Some(saw_alert) = self.saw_alert.take()
+        {
+            saw_alert.store(first == TLS_ALERT, Ordering::Relaxed);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for TlsProbe {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.conn).poll_write(cx, buf));
+        Poll::Ready(self.defer_error(written, || buf.len()))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.conn).poll_write_vectored(cx, bufs));
+        Poll::Ready(self.defer_error(written, || bufs.iter().map(|buf| buf.len()).sum()))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.conn.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.conn).poll_shutdown(cx)
+    }
+}

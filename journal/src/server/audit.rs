@@ -1,0 +1,197 @@
+//! Records the administrators' requests that this node serves: one line in its log, and one entry in memory for `redoubt events`.
+//!
+//! The record is no part of the Raft log. An entry of a new kind there would stop nodes of earlier releases, and a read or a refused
+//! request has no entry at all. So the node's log is the durable record.
+
+mod history;
+
+pub(super) use history::Outcome;
+
+use super::gate::{Access, OPERATOR_JOURNAL};
+use super::journal::meant;
+use history::{Entry, History, Kind};
+use redoubt_env::Env;
+use redoubt_proto::{ADMIN_USER_AGENT, v1};
+use redoubt_types::JournalName;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tonic::{Request, Status};
+
+/// The longest text of an entry, in characters. The caller chooses parts of these texts.
+const TEXT_CHARS_MAX: usize = 300;
+
+pub(super) struct AuditLog {
+    env: Env,
+    run: u64,
+    history: Mutex<History>,
+}
+
+/// A request that is being served. Dropping it records the request, so a caller can't avoid the record by disconnecting.
+pub(super) struct PendingAction<'a> {
+    log: &'a AuditLog,
+    entry: Option<Entry>,
+}
+
+impl AuditLog {
+    pub(super) fn new(env: &Env) -> Self {
+        AuditLog {
+            env: env.clone(),
+            run: env.random_nonzero(),
+            history: Mutex::default(),
+        }
+    }
+
+    /// Begins the record of a request that only an admin may make.
+    pub(super) fn begin<T>(
+        &self,
+        request: &Request<T>,
+        journal: &str,
+        action: &str,
+    ) -> Result<PendingAction<'_>, Status> {
+        let access = Access::of(request)?;
+        let entry = Entry {
+            number: 0,
+            at: self.env.wall(),
+            since_boot: self.env.now(),
+            caller: access.caller_name().map(shortened),
+            address: access.address().to_owned(),
+            journal: shortened(meant(journal)),
+            kind: Kind::Change,
+            action: shortened(action),
+            outcome: Outcome::Unknown("the caller did not wait for the answer".to_owned()),
+        };
+        Ok(PendingAction {
+            log: self,
+            entry: Some(entry),
+        })
+    }
+
+    /// Begins the record of a request that creates or deletes `journal`, or sets its quota.
+    pub(super) fn begin_in_catalog<T>(
+        &self,
+        request: &Request<T>,
+        journal: &str,
+        action: &str,
+    ) -> Result<PendingAction<'_>, Status> {
+        Ok(self.begin(request, journal, action)?.of_kind(Kind::Catalog))
+    }
+
+    /// Begins the record of a request that cells make too. It records nothing unless an administrator makes the request.
+    pub(super) fn begin_if_admin<T>(
+        &self,
+        request: &Request<T>,
+        journal: &str,
+        action: &str,
+    ) -> Result<PendingAction<'_>, Status> {
+        let user_agent = request.metadata().get("user-agent");
+        let is_command =
+            user_agent.is_some_and(|agent| agent.as_bytes().starts_with(ADMIN_USER_AGENT.as_bytes()));
+        // The operator has an admin's certificate, and uses its own journal all the time.
+        let is_admin = journal != OPERATOR_JOURNAL && Access::of(request)?.is_admin_of(meant(journal));
+        match is_command || is_admin {
+            true => self.begin(request, journal, action),
+            false => Ok(PendingAction {
+                log: self,
+                entry: None,
+            }),
+        }
+    }
+
+    /// Records that an administrator starts to read data.
+    pub(super) fn record_read<T>(
+        &self,
+        request: &Request<T>,
+        journal: &str,
+        action: &str,
+    ) -> Result<(), Status> {
+        let read = self.begin_if_admin(request, journal, action)?;
+        read.of_kind(Kind::Read).end(Outcome::Started);
+        Ok(())
+    }
+
+    /// The actions that the request asks for and that its caller may see.
+    pub(super) fn list(&self, request: &v1::ListActionsRequest, access: &Access) -> v1::ListActionsResponse {
+        let (journal, history) = (meant(&request.journal), self.history());
+        let is_listed = |entry: &&Entry| {
+            let is_in_catalog = entry.kind == Kind::Catalog && journal == JournalName::DEFAULT;
+            entry.journal == journal || (is_in_catalog && access.covers(&entry.journal))
+        };
+        let seen = request.seen.get(&self.run).copied().unwrap_or(0);
+        let actions = history
+            .after(seen)
+            .into_iter()
+            .filter(is_listed)
+            .map(|entry| v1::AdminAction {
+                number: entry.number,
+                at_wall_ms: entry.at.ms(),
+                caller: entry.caller.clone(),
+                address: entry.address.clone(),
+                journal: entry.journal.clone(),
+                action: entry.action.clone(),
+                outcome: shortened(&entry.outcome.to_string()),
+            });
+        v1::ListActionsResponse {
+            run: self.run,
+            actions: actions.collect(),
+            ..Default::default()
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PendingAction<'_> {
+    fn of_kind(mut self, kind: Kind) -> Self {
+        if let Some(entry) = &mut self.entry {
+            entry.kind = kind;
+        }
+        self
+    }
+
+    pub(super) fn end(mut self, outcome: Outcome) {
+        if let Some(entry) = &mut self.entry {
+            entry.outcome = outcome;
+        }
+    }
+
+    /// Records the request as done, or as refused.
+    pub(super) fn answered(self, refused: Option<&v1::Refusal>) {
+        let Some(refused) = refused else {
+            return self.end(Outcome::Done);
+        };
+        match refused.reason() {
+            // The caller asks the leader next, and the leader records the request.
+            v1::Reason::NotLeader => self.discard(),
+            // The node may have proposed the change before it lost its quorum.
+            v1::Reason::NotReady => self.end(Outcome::Unknown(shortened(&refused.message))),
+            _ => self.end(Outcome::Refused(shortened(&refused.message))),
+        }
+    }
+
+    /// Records nothing.
+    pub(super) fn discard(mut self) {
+        self.entry = None;
+    }
+}
+
+impl Drop for PendingAction<'_> {
+    fn drop(&mut self) {
+        let Some(entry) = self.entry.take() else { return };
+        if self.log.history().add(&entry) {
+            // The log quotes each text field, and escapes its control characters.
+            tracing::info!(
+                caller = entry.caller,
+                address = entry.address,
+                journal = entry.journal,
+                action = entry.action,
+                outcome = entry.outcome.to_string(),
+                "admin action"
+            );
+        }
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}

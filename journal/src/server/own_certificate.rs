@@ -1,0 +1,101 @@
+//! Checks that peers will accept this node's own certificate.
+//!
+//! The node only logs a problem. It reads its certificate again while it runs, and callers may know it by another name.
+
+use super::host::Host;
+use redoubt_env::files::read_small;
+use redoubt_env::net::host_of;
+use redoubt_security::{Caller, Role};
+use redoubt_types::limits::PEM_BYTES_MAX;
+use std::net::IpAddr;
+
+/// Logs why peers will refuse the certificate, if they will.
+pub(super) fn check(host: &Host) {
+    let Some(file) = &host.config.tls.cluster_cert else {
+        return;
+    };
+    let read = read_small(&**host.env.files(), file, PEM_BYTES_MAX)
+        .and_then(|pem| Ok((Caller::of_pem(&pem)?, Caller::hosts_of_pem(&pem)?)));
+    // The TLS layer reports a file that it can't read.
+    let Ok((caller, names)) = read else { return };
+    let address = member_address(host).unwrap_or_else(|| host.config.address.clone());
+    if let Some(problem) = problem(&caller, &names, host_of(&address)) {
+        tracing::error!(file = %file.display(), "{problem}");
+    }
+}
+
+/// The address at which the other members reach this node.
+fn member_address(host: &Host) -> Option<String> {
+    let node = &host.default.open().ok()?.node;
+    let me = node.identity().node;
+    let (_, peer) = node.members().into_iter().find(|(id, _)| *id == me)?;
+    Some(peer.address)
+}
+
+fn problem(caller: &Caller, names: &[String], host: &str) -> Option<String> {
+    let is_wildcard = host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    let cause = if !caller.may(Role::Node) {
+        format!("no program accepts this node: {caller}, and a node needs the role node")
+    } else if !is_wildcard && !names.iter().any(|name| covers(name, host)) {
+        format!(
+            "programs that connect to {host} refuse this node: its certificate names only the hosts {names:?}"
+        )
+    } else {
+        return None;
+    };
+    let host = if is_wildcard { "HOST" } else { host };
+    Some(format!(
+        "{cause}. Run `redoubt certs DIRECTORY --node {host}`, and give the new files to --cluster-cert and --cluster-key"
+    ))
+}
+
+/// Whether a name in a certificate is valid for `host`.
+fn covers(name: &str, host: &str) -> bool {
+    if let Ok(ip) = host.parse::<IpAddr>() {
+        return name.parse() == Ok(ip);
+    }
+    let host = host.trim_end_matches('.');
+    match (name.strip_prefix("*."), host.split_once('.')) {
+        (Some(domain), Some((_, parent))) => domain.eq_ignore_ascii_case(parent),
+        _ => name.eq_ignore_ascii_case(host),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_needs_the_role_node_and_the_nodes_host() {
+        let names = ["10.0.0.3", "fd00::3", "Journal-1", "*.nodes.example"].map(str::to_owned);
+        let problem_of = |role, host| {
+            let caller = Caller {
+                roles: vec![role],
+                ..Caller::default()
+            };
+            problem(&caller, &names, host)
+        };
+        for host in [
+            "10.0.0.3",
+            "fd00:0::3",
+            "journal-1",
+            "a.nodes.example.",
+            "0.0.0.0",
+            "::",
+        ] {
+            assert_eq!(problem_of(Role::Node, host), None, "{host}");
+            assert!(
+                problem_of(Role::Writer, host)
+                    .unwrap()
+                    .contains("has the role writer")
+            );
+        }
+        for host in ["10.0.0.4", "journal-2", "nodes.example", "a.b.nodes.example"] {
+            assert!(
+                problem_of(Role::Node, host)
+                    .unwrap()
+                    .contains(&format!("--node {host}"))
+            );
+        }
+    }
+}

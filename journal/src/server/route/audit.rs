@@ -1,0 +1,30 @@
+//! `redoubt.v1.Audit`.
+
+use super::{Answer, Router};
+use crate::server::gate::Access;
+use crate::server::journal::check;
+use redoubt_proto::v1;
+use redoubt_proto::v1::audit_server::Audit;
+use tonic::{Request, Response};
+
+#[tonic::async_trait]
+impl Audit for Router {
+    async fn list_actions(
+        &self,
+        request: Request<v1::ListActionsRequest>,
+    ) -> Answer<v1::ListActionsResponse> {
+        let (copy, r) = (self.copy(&request, |r| &r.journal)?, request.get_ref());
+        Ok(Response::new(
+            match check(&copy.node, &r.cluster_id, &r.journal) {
+                Ok(()) => v1::ListActionsResponse {
+                    node: self.0.config.name.clone(),
+                    ..self.0.audit.list(r, &Access::of(&request)?)
+                },
+                Err(refused) => v1::ListActionsResponse {
+                    refused: Some(refused),
+                    ..Default::default()
+                },
+            },
+        ))
+    }
+}

@@ -1,0 +1,194 @@
+//! Each admin action names its caller in the node's log and in `redoubt events`.
+
+use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+use redoubt_security::ClusterTls;
+use redoubt_tests::{DevCluster, NodeSet, Options, Program, connect, eventually, redoubt_in, run};
+use serde_json::Value;
+use std::path::Path;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(30);
+/// A name that would forge a line and clear the screen.
+const NAME: &str = "ann\nforged\x1b[2J";
+
+/// A certificate of the authority in `dir`.
+fn sign(dir: &Path, name: &str, role: &str) -> ClusterTls {
+    let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca-key.pem")).unwrap());
+    let (mut subject, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    subject.distinguished_name.push(DnType::CommonName, name);
+    subject
+        .distinguished_name
+        .push(DnType::OrganizationName, format!("redoubt:{role}"));
+    let certificate = subject.signed_by(&key, &issuer.unwrap()).unwrap();
+    let write = |file: String, text: String| {
+        std::fs::write(dir.join(&file), text).unwrap();
+        Some(dir.join(file))
+    };
+    ClusterTls {
+        cluster_ca: Some(dir.join("ca.pem")),
+        cluster_cert: write(format!("{role}-cert.pem"), certificate.pem()),
+        cluster_key: write(format!("{role}-key.pem"), key.serialize_pem()),
+    }
+}
+
+/// Runs a command, which must end with `code`. Returns its output and its errors.
+async fn says(tls: &ClusterTls, endpoints: &str, command: &str, code: i32) -> (String, String) {
+    let words: Vec<_> = command.split(' ').chain(["--endpoints", endpoints]).collect();
+    let (ended, out, err) = redoubt_in(&tls.variables(), &words).await;
+    assert_eq!(ended, code, "{command}: {out}{err}");
+    (out, err)
+}
+
+fn objects(lines: &str) -> Vec<Value> {
+    lines
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// Takes over 10 s: it runs each admin command on a whole cluster.
+#[tokio::test]
+async fn each_action_is_recorded_once_with_its_certificate_and_address() {
+    let cluster = DevCluster::start(Options {
+        tls: true,
+        cells: 2,
+        replicas: 0,
+        ..Options::default()
+    })
+    .await;
+    let (dir, endpoints) = (cluster.dir.join("tls"), cluster.endpoints().join(","));
+    let (admin, reader) = (sign(&dir, NAME, "admin"), sign(&dir, "reports", "reader"));
+    run(&mut connect(cluster.port("proxy-1")).await, "SET key value").await;
+    let export = |file| format!("export {}", cluster.dir.join(file).display());
+    for (command, code) in [
+        ("journal create orders", 0),
+        ("journal quota orders --disk-quota 1GiB", 0),
+        ("journal delete orders --confirm orders", 0),
+        ("compact", 0),
+        (&export("admin.rdb"), 0),
+        ("verify", 0),
+        ("failover --to nobody", 1),
+        ("failover", 0),
+    ] {
+        says(&admin, &endpoints, command, code).await;
+    }
+    says(&reader, &endpoints, &export("reader.rdb"), 0).await;
+
+    let (json, _) = says(&admin, &endpoints, "events --admin --output json", 0).await;
+    let mut actions = objects(&json);
+    actions.retain(|event| event["event"] == "admin");
+    let logs = cluster
+        .of_kind("journal")
+        .into_iter()
+        .map(|node| cluster.log(&node.name));
+    let logs: String = logs.collect();
+    let ann = r"ann\u000aforged\u001b[2J";
+    for (caller, message, outcome, count) in [
+        ("admin", "bootstrap the cluster", "done", 3),
+        (ann, "create the journal orders", "done", 1),
+        (ann, "set the quota of orders: disk 1073741824 bytes", "done", 1),
+        (ann, "delete the journal orders", "done", 1),
+        (ann, "request a compaction", "done", 1),
+        (ann, "read a base", "started", 1),
+        (ann, "verify the node's files", "started", 3),
+        (ann, "hand over to nobody", "refused: ", 1),
+        (ann, "hand over to any fit cell", "done", 1),
+        ("reports", "read a base", "started", 1),
+    ] {
+        let begins = |text: &Value, with| text.as_str().unwrap().starts_with(with);
+        let found = actions.iter().filter(|action| {
+            action["caller"] == caller
+                && begins(&action["message"], message)
+                && begins(&action["outcome"], outcome)
+                && begins(&action["address"], "127.0.0.1:")
+        });
+        assert_eq!(found.count(), count, "{message}: {json}");
+        assert!(logs.contains(&format!("action=\"{message}")), "{message}: {logs}");
+    }
+    assert!(actions.iter().all(|action| action["caller"] != "cell"), "{json}");
+    assert!(
+        logs.contains(r#"caller="ann\nforged\u{1b}[2J" address="127.0.0.1:"#),
+        "{logs}"
+    );
+
+    let (table, _) = says(&admin, &endpoints, "events", 0).await;
+    assert!(
+        table.contains(&format!("admin \"{ann}\" from 127.0.0.1:")),
+        "{table}"
+    );
+    assert!(table.find("bootstrap") < table.find("takes over"), "{table}");
+    assert!(
+        table.find("takes over") < table.find("create the journal"),
+        "{table}"
+    );
+    // Scripts get the objects that they know, and a reader learns no names.
+    let (json, _) = says(&admin, &endpoints, "events --output json", 0).await;
+    assert!(
+        objects(&json).iter().all(|event| event["number"].is_u64()),
+        "{json}"
+    );
+    let (table, _) = says(&reader, &endpoints, "events", 0).await;
+    assert!(
+        table.contains("takes over") && !table.contains("admin"),
+        "{table}"
+    );
+    let (_, why) = says(&reader, &endpoints, "events --admin", 1).await;
+    assert!(why.contains("an admin's certificate"), "{why}");
+
+    let leader = cluster.leader().await;
+    let mut nodes = cluster.of_kind("journal");
+    let follower = nodes
+        .remove(nodes.iter().position(|node| node.name != leader).unwrap())
+        .name;
+    says(&admin, &endpoints, &format!("member remove {follower}"), 0).await;
+    let remaining = format!("{},{}", nodes[0].address, nodes[1].address);
+    let (table, _) = says(&admin, &remaining, "events", 0).await;
+    assert!(
+        table.contains(&format!("remove the member {follower} (done)")),
+        "{table}"
+    );
+}
+
+#[tokio::test]
+async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_once() {
+    let mut nodes = NodeSet::start("").await;
+    let (plain, endpoints) = (ClusterTls::default(), nodes.endpoints());
+    let words = ["events", "--follow", "--endpoints", &endpoints];
+    let follower = Program::start("redoubt", &words, &nodes.dir().join("events"));
+    for (command, shown) in [
+        ("tail", "read the stream (started)"),
+        ("journal create orders", "create the journal orders"),
+        (
+            "journal quota orders --disk-quota 1GiB",
+            "set the quota of orders",
+        ),
+    ] {
+        says(&plain, &endpoints, command, 0).await;
+        eventually(shown, SOON, || async {
+            follower.log().contains(shown).then_some(()).ok_or(follower.log())
+        })
+        .await;
+    }
+    let followed = follower.log();
+    assert_eq!(followed.matches("create the journal").count(), 1, "{followed}");
+    assert!(
+        followed.contains("admin (no certificate) from 127.0.0.1:"),
+        "{followed}"
+    );
+
+    let (named, _) = says(&plain, &endpoints, "events --journal orders", 0).await;
+    assert!(
+        named.contains("set the quota") && !named.contains("bootstrap"),
+        "{named}"
+    );
+    nodes.stop(0).await;
+    let warning = format!("the admin actions of {} are missing", nodes.address(0));
+    eventually(&warning, SOON, || async {
+        match redoubt_in(&[], &["events", "--endpoints", &endpoints]).await {
+            (0, _, err) if err.contains(&warning) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}

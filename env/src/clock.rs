@@ -1,15 +1,15 @@
-//! Clocks.
+//! Reads the boot-time clock and the wall clock.
 
 use crate::planted;
 use redoubt_types::{BootTime, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
-/// What tells the time.
+/// A source of time.
 pub(crate) trait Clock: Send + Sync {
-    /// The boot-time clock.
+    /// Reads the boot-time clock.
     fn now(&self) -> BootTime;
-    /// The wall clock.
+    /// Reads the wall clock.
     fn wall(&self) -> WallTime;
 }
 
@@ -20,7 +20,7 @@ impl Clock for RealClock {
     fn now(&self) -> BootTime {
         let t = clock_gettime(ClockId::Boottime);
         let read = Duration::new(t.tv_sec as u64, t.tv_nsec as u32);
-        // As on a virtual machine whose clock stood still while it was paused.
+        // A test can subtract time here, to imitate a virtual machine whose clock stopped during a pause.
         BootTime::new(read.saturating_sub(planted::lost_time()))
     }
 

@@ -1,4 +1,4 @@
-//! The file seam. All calls block: only a storage thread makes them.
+//! The interface to the file system. All calls block, so only storage threads make them.
 
 use redoubt_types::limits::PASSWORD_BYTES_MAX;
 use std::collections::BTreeSet;
@@ -15,78 +15,77 @@ use std::sync::{Mutex, PoisonError};
     reason = "a file's length is asked of the system and may fail"
 )]
 pub trait File: Send + Sync {
-    /// Reads at `pos` into `buf`, as much as there is; returns the bytes read, fewer than asked for only at
-    /// the end of the file.
+    /// Reads from `pos` into `buf` and returns the number of bytes read. A read is short only at the end of the file.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the system call fails.
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize>;
 
-    /// Writes all of `bufs`, one behind the other, at `pos`. Not durable before [`File::sync_data`] returns.
+    /// Writes all of `bufs` consecutively at `pos`. The bytes are not durable until [`File::sync_data`] returns.
     ///
     /// # Errors
-    /// What the operating system says; any prefix may have been written then.
+    /// When the system call fails. Any prefix of the bytes may have been written.
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()>;
 
     /// Makes every earlier write durable (`fdatasync`).
     ///
     /// # Errors
-    /// After an error nothing is known of any unsynced write, and a second call proves nothing: the caller
-    /// MUST stop writing to this file for good.
+    /// When the sync fails. The state of all unsynced writes is then unknown, and a second call proves nothing. The caller MUST never write
+    /// to this file again.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// The file's length.
+    /// Returns the file's length.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the system call fails.
     fn len(&self) -> io::Result<u64>;
 
-    /// Cuts the file or extends it by a hole. What was set aside behind the new end is given back, unless the file grew.
+    /// Shortens the file, or extends it with a hole. Frees preallocated space after the new end, unless the file grows.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the system call fails.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Has the file system set space aside for the first `len` bytes, so that writing them can't fail for want of it. The
-    /// file's length stays as it is. Does nothing where a file system can't do that.
+    /// Preallocates the first `len` bytes, so that writing them can't fail for lack of space. The file's length does not change. Does
+    /// nothing if the file system can't preallocate.
     ///
     /// # Errors
-    /// What the operating system says. The file MAY keep all the blocks that there were until then: see [`set_aside`].
+    /// When the system call fails. The file MAY then keep all blocks that were free: see [`set_aside`].
     fn allocate(&self, len: u64) -> io::Result<()>;
 
-    /// Bytes that the file takes of its volume, with what was set aside for it.
+    /// Returns the bytes that the file occupies on its volume, including preallocated space.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the system call fails.
     fn taken(&self) -> io::Result<u64>;
 
-    /// These bytes, which are durable, will hardly be read soon: the operating system need not keep them in memory. A hint.
+    /// Hints that the operating system may drop these durable bytes from memory, because they are unlikely to be read soon.
     fn forget(&self, pos: u64, len: u64);
 }
 
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// For reading; it must exist.
+    /// Opens an existing file for reading.
     Read,
-    /// For reading and writing; it must exist.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// For reading and writing; it must not exist.
+    /// Creates a file for reading and writing. The file must not exist yet.
     CreateNew,
 }
 
-/// The volume that a directory lies on.
+/// The volume that holds a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// Bytes that can still be written, as far as the file system tells; a quota may allow fewer.
+    /// Free bytes, as the file system reports them. A quota may allow fewer.
     pub free: u64,
-    /// All of its bytes.
+    /// The volume's size in bytes.
     pub total: u64,
-    /// Its file system writes new blocks where others overwrite, so that space can't be set aside: its name.
+    /// The file system's name, if it is copy-on-write. Such a file system never overwrites a block, so preallocation does not work.
     pub copies_on_write: Option<&'static str>,
 }
 
-/// A held directory lock; dropping it lets go.
+/// A lock on a directory. Dropping it releases the lock.
 pub trait DirLock: Send + Sync {}
 
 /// A file system.
@@ -94,38 +93,38 @@ pub trait Files: Send + Sync {
     /// Opens `path`.
     ///
     /// # Errors
-    /// `NotFound`, `AlreadyExists`, or what the operating system says.
+    /// `NotFound` or `AlreadyExists` when the file does not fit `mode`, or another error when the system call fails.
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>>;
 
-    /// Names of the entries of `dir`, sorted.
+    /// Returns the sorted names of the entries of `dir`.
     ///
     /// # Errors
-    /// `NotFound`, or what the operating system says.
+    /// `NotFound` when `dir` is missing, or another error when the system call fails.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Makes `dir` and its parents, if they are missing. They are durable when this returns, also those that an
-    /// interrupted call or somebody else made just before.
+    /// Creates `dir` and any missing parents, and makes them durable. This includes directories that an interrupted call or another process
+    /// has just created.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When a system call fails.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Puts `from` in the place of `to`, atomically; durable after [`Files::sync_dir`].
+    /// Renames `from` to `to`, and atomically replaces any file there. The change is durable after [`Files::sync_dir`].
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the system call fails.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file; durable after [`Files::sync_dir`].
+    /// Removes a file. The removal is durable after [`Files::sync_dir`].
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the system call fails.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory and all that is in it; durable after [`Files::sync_dir`] of its parent. Not atomic.
+    /// Removes a directory and its contents, not atomically. The removal is durable after [`Files::sync_dir`] of the parent.
     ///
     /// # Errors
-    /// What the operating system says; `Unsupported` where directories can't be removed.
+    /// When a system call fails. `Unsupported` if this implementation can't remove directories.
     fn remove_dir(&self, _dir: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -133,13 +132,13 @@ pub trait Files: Send + Sync {
     /// Makes creations, renames and removals in `dir` durable.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When a system call fails.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// The volume of `dir`, which exists.
+    /// Describes the volume that holds `dir`. The directory must exist.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When a system call fails.
     fn volume(&self, dir: &Path) -> io::Result<Volume>;
 
     /// Locks `dir` against other processes.
@@ -148,11 +147,11 @@ pub trait Files: Send + Sync {
     /// `WouldBlock` when another process holds it.
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>>;
 
-    /// Locks the file at `path` against other processes; it is made if it is missing. Returns what tells it from every other file that there
-    /// is as long as somebody has it open: a copy of it has another number.
+    /// Locks the file at `path` against other processes, and creates it if it is missing. Also returns its device and inode numbers. They
+    /// identify the file while it is open, and a copy of the file has different numbers.
     ///
     /// # Errors
-    /// `WouldBlock` when another process holds it, `Unsupported` where files have no numbers.
+    /// `WouldBlock` when another process holds the lock. `Unsupported` if this implementation has no such numbers.
     fn lock_file(&self, _path: &Path) -> io::Result<(Box<dyn DirLock>, [u64; 2])> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -161,7 +160,7 @@ pub trait Files: Send + Sync {
 /// Reads all of a small file.
 ///
 /// # Errors
-/// When it has more than `bytes_max`, or what the operating system says.
+/// When the file can't be read, or has more than `bytes_max` bytes.
 pub fn read_small(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let file = files.open(path, Mode::Read)?;
     let mut bytes = vec![0; bytes_max + 1];
@@ -179,10 +178,10 @@ pub fn read_small(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
     Ok(bytes)
 }
 
-/// Puts a file that only its owner can read in the place of `path`.
+/// Replaces `path` with a file that only its owner can read.
 ///
 /// # Errors
-/// What the operating system says.
+/// When a system call fails.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
@@ -201,10 +200,10 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(&new, path)
 }
 
-/// Reads all of a file that a process needs before it has an environment, front to back: it may be a pipe.
+/// Reads a whole file that a process needs before it has an `Env`. Reads sequentially, because the file may be a pipe.
 ///
 /// # Errors
-/// When it has more than `bytes_max`, or what the operating system says.
+/// When the file can't be read, or has more than `bytes_max` bytes.
 pub fn read_through(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     fs::File::open(path)?
@@ -221,10 +220,10 @@ pub fn without_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
-/// Reads a file that holds one line, a password. A byte order mark is no part of the password, but spaces are.
+/// Reads a password from a file of one line. A byte order mark is not part of the password, but spaces are.
 ///
 /// # Errors
-/// When it holds none, or more than one line, or what the operating system says.
+/// When the file can't be read, is empty, is too long, is not UTF-8, or has more than one line.
 pub fn read_password(files: &dyn Files, path: &Path) -> io::Result<String> {
     let bytes = read_small(files, path, PASSWORD_BYTES_MAX)?;
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
@@ -256,32 +255,32 @@ fn warn_of_space(path: &Path) {
     }
 }
 
-/// Whether an error of this kind says that there is no room for what was to be written: the volume is full (`ENOSPC`), its
-/// inodes are used up (`ENOSPC` too), or a quota is reached (`EDQUOT`). Nothing else decides that.
+/// Whether this kind of error means a lack of space: the volume is full or out of inodes (`ENOSPC`), or a quota is reached (`EDQUOT`). Only
+/// this function decides that.
 pub const fn is_no_room(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Sets space aside for the first `len` bytes of `file`, which lies in `dir`: all of it or nothing. ext4 keeps every block that it
-/// found before it refuses, and with them all that the volume had left.
+/// Preallocates the first `len` bytes of `file`, which is in `dir`: either all of them or none. After a failed allocation, ext4 would
+/// otherwise keep the blocks that it found, and leave the volume full.
 ///
 /// # Errors
-/// As of [`File::allocate`]. What had been set aside behind the file's end may be given back too then.
+/// When space is short or [`File::allocate`] fails. Space that was preallocated earlier after the file's end may then be freed too.
 pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io::Result<()> {
     let volume = files.volume(dir)?;
-    // Asked first: a refused call takes, for a moment, what others on the volume need. Some file systems tell nothing of theirs.
+    // Check first, because a failed allocation briefly takes space that other users of the volume need. Some file systems report no size.
     if volume.total > 0 && len.saturating_sub(file.taken()?) > volume.free {
         return Err(rustix::io::Errno::NOSPC.into());
     }
     file.allocate(len)
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
-            // A caller goes on after a lack of space, but must not go on with a file that the disk can't change.
+            // A caller continues after a lack of space, but must not keep using a file that the disk can't change.
             Err(failure) if !is_no_room(failure.kind()) => failure,
             _ => refusal,
         })
 }
 
-/// Whether `error` says that the disk can't give back what it was given (`EIO`).
+/// Whether `error` means that the disk can't read the stored data (`EIO`).
 pub fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }
@@ -289,7 +288,7 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 /// The machine's file system.
 pub struct RealFiles;
 
-/// How much longer a sync takes on a disk that a test makes slow.
+/// The extra time that a sync takes when a test slows the disk down.
 const SLOW_DISK_TURN: std::time::Duration = std::time::Duration::from_millis(700);
 
 struct RealFile(fs::File);
@@ -312,7 +311,7 @@ impl File for RealFile {
     }
 
     fn write_at(&self, bufs: &[IoSlice<'_>], mut pos: u64) -> io::Result<()> {
-        // One pwritev per call in the common case; a short write goes on buffer by buffer.
+        // One pwritev is usually enough. After a short write, the rest is written buffer by buffer.
         let mut written = match rustix::io::pwritev(&self.0, bufs, pos) {
             Ok(n) => n,
             Err(rustix::io::Errno::INTR) => 0,
@@ -359,12 +358,12 @@ impl File for RealFile {
     }
 
     fn taken(&self) -> io::Result<u64> {
-        // Blocks of 512 bytes, whatever those of the file system are.
+        // The count is in units of 512 bytes, whatever the file system's block size.
         Ok(self.0.metadata()?.blocks() * 512)
     }
 
     fn forget(&self, pos: u64, len: u64) {
-        // Nothing depends on it.
+        // This is only a hint, so a failure does not matter.
         let _ = rustix::fs::fadvise(
             &self.0,
             pos,
@@ -374,9 +373,9 @@ impl File for RealFile {
     }
 }
 
-/// The name of a file system that never overwrites, by what `statfs` calls it.
+/// Returns the name of a copy-on-write file system, given its `statfs` type.
 const fn copies_on_write(kind: u64) -> Option<&'static str> {
-    // As of the kernel's linux/magic.h, and the sources of those that are not in there.
+    // The numbers come from the kernel's linux/magic.h, or else from the file system's own sources.
     match kind as u32 {
         0x9123_683e => Some("btrfs"),
         0x2fc1_2fc1 => Some("ZFS"),
@@ -416,7 +415,7 @@ impl Files for RealFiles {
         fs::create_dir_all(dir)?;
         for parent in dir.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
             match self.sync_dir(parent) {
-                // One that we may not read we did not make; and some file systems have nothing to sync.
+                // Ignore two errors: we did not create a parent that we may not read, and some file systems can't sync a directory.
                 Err(e)
                     if !matches!(
                         e.kind(),

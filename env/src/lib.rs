@@ -1,8 +1,8 @@
-//! The seams between Redoubt and the machine: clocks, randomness, tasks, files and network.
+//! The interfaces between Redoubt and the machine: clocks, randomness, tasks, files and network.
 //!
-//! One [`Env`] is passed to every program's `run(config, env)`. No service reads a clock,
-//! sleeps, spawns, opens a file or a socket by itself (clippy's `disallowed-methods` keeps it so), so that a
-//! whole cluster can run in one process with time, network and disk driven by a seed.
+//! Every program's `run(config, env)` receives one [`Env`]. No service reads a clock, sleeps, spawns a task, or opens a file or socket
+//! directly. Clippy's `disallowed-methods` enforces this. A whole cluster can therefore run in one process, with time, network and disk
+//! driven by a seed.
 #![allow(
     clippy::disallowed_methods,
     reason = "this is the one place where the machine is touched"
@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::Instrument;
 
-/// A wait that borrows nothing. See [`Env::timer`].
+/// A timer future that borrows nothing. See [`Env::timer`].
 pub type Timer = BoxFuture<'static, ()>;
 
 /// Access to the machine, cheap to clone.
@@ -44,14 +44,14 @@ pub struct Env {
     clock: Arc<dyn Clock>,
     files: Arc<dyn Files>,
     net: Arc<dyn Net>,
-    /// Instead of `net`, towards journal nodes.
+    /// Replaces `net` for connections to journal nodes.
     net_to_nodes: Option<Arc<dyn Net>>,
     /// Empty until [`Env::with_threads`].
     threads: Arc<[threads::Thread]>,
 }
 
 impl Env {
-    /// The real machine. Must be used inside a tokio runtime.
+    /// Returns the environment of the real machine. It must be used inside a tokio runtime.
     pub fn real() -> Self {
         Env {
             clock: Arc::new(RealClock),
@@ -62,14 +62,14 @@ impl Env {
         }
     }
 
-    /// The same environment over another file system.
+    /// Replaces the file system.
     #[must_use]
     pub fn with_files(mut self, files: Arc<dyn Files>) -> Self {
         self.files = files;
         self
     }
 
-    /// The same environment over another network, towards journal nodes too.
+    /// Replaces the network, also for connections to journal nodes.
     #[must_use]
     pub fn with_net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
@@ -77,19 +77,19 @@ impl Env {
         self
     }
 
-    /// The same environment, but for another network over which journal nodes are reached.
+    /// Replaces the network for connections to journal nodes only.
     #[must_use]
     pub fn with_net_to_nodes(mut self, net: Arc<dyn Net>) -> Self {
         self.net_to_nodes = Some(net);
         self
     }
 
-    /// The boot-time clock: what leases and deadlines are measured with.
+    /// Reads the boot-time clock, which measures leases and deadlines.
     pub fn now(&self) -> BootTime {
         self.clock.now()
     }
 
-    /// The wall clock: for people only.
+    /// Reads the wall clock. Its time is only for people.
     pub fn wall(&self) -> WallTime {
         self.clock.wall()
     }
@@ -104,28 +104,28 @@ impl Env {
         self.sleep(at.since(self.now())).await;
     }
 
-    /// A timer that ends `d` from now, for a state machine to keep and poll.
+    /// Returns a timer that fires after `d`. A state machine can keep and poll it.
     pub fn timer(&self, d: Duration) -> Timer {
         Box::pin(tokio::time::sleep(d))
     }
 
-    /// A timer that ends when the clock reads `at`.
+    /// Returns a timer that fires when the clock reads `at`.
     pub fn timer_until(&self, at: BootTime) -> Timer {
         self.timer(at.since(self.now()))
     }
 
-    /// Runs `f`, but for `d` at most.
+    /// Runs `f` for at most `d`.
     ///
     /// # Errors
-    /// [`Elapsed`] when `d` passed first; `f` is dropped then.
+    /// [`Elapsed`] when `d` passes first. `f` is then dropped.
     pub async fn timeout<F: Future>(&self, d: Duration, f: F) -> Result<F::Output, Elapsed> {
         tokio::time::timeout(d, f).await.map_err(|_| Elapsed(d))
     }
 
-    /// Random bytes from the operating system.
+    /// Returns random bytes from the operating system.
     ///
     /// # Panics
-    /// When the operating system has no randomness: identities minted without it would be unsafe.
+    /// When the operating system has no randomness, because identities made without it would be unsafe.
     pub fn random_bytes<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         if let Err(e) = getrandom::fill(&mut bytes) {
@@ -134,12 +134,12 @@ impl Env {
         bytes
     }
 
-    /// A random number that is not 0.
+    /// Returns a random number that is not 0.
     pub fn random_nonzero(&self) -> u64 {
         u64::from_le_bytes(self.random_bytes()).max(1)
     }
 
-    /// Runs `f` as a task of its own, which ends when the returned handle is dropped. It logs within the caller's span.
+    /// Runs `f` as a new task, which ends when the returned handle is dropped. The task logs within the caller's span.
     pub fn spawn<F>(&self, f: F) -> Task<F::Output>
     where
         F: Future + Send + 'static,
@@ -148,7 +148,7 @@ impl Env {
         Task::new(tokio::spawn(f.in_current_span()))
     }
 
-    /// Runs blocking work on a thread of its own: the storage thread of a journal node.
+    /// Runs blocking work on a new thread, such as a journal node's storage thread.
     ///
     /// # Errors
     /// When the operating system can't start a thread.
@@ -159,27 +159,27 @@ impl Env {
             .map(drop)
     }
 
-    /// Waits for `d` on a thread of one's own, as of [`Env::spawn_thread`].
+    /// Blocks the calling thread for `d`. It is meant for threads from [`Env::spawn_thread`].
     pub fn block(&self, d: Duration) {
         std::thread::sleep(d);
     }
 
-    /// Tells the service manager that started this program, if there is one.
+    /// Reports `state` to the service manager that started this program, if there is one.
     pub fn tell_service_manager(&self, state: ServiceState<'_>) {
         service_manager::tell(state);
     }
 
-    /// The file system.
+    /// Returns the file system.
     pub fn files(&self) -> &Arc<dyn Files> {
         &self.files
     }
 
-    /// The network.
+    /// Returns the network.
     pub fn net(&self) -> &Arc<dyn Net> {
         &self.net
     }
 
-    /// The network over which journal nodes are reached: with TLS, where that is between them.
+    /// Returns the network for connections to journal nodes. It uses TLS if the nodes do.
     pub fn net_to_nodes(&self) -> &Arc<dyn Net> {
         self.net_to_nodes.as_ref().unwrap_or(&self.net)
     }
@@ -187,7 +187,7 @@ impl Env {
     /// Connects to the journal node at `address`.
     ///
     /// # Errors
-    /// When the node can't be reached, or not `within` that time.
+    /// When the connection fails, or takes longer than `within`.
     pub async fn connect_to_node(&self, address: &str, within: Duration) -> io::Result<Box<dyn Conn>> {
         let connected = self.timeout(within, self.net_to_nodes().connect(address)).await;
         connected.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))?

@@ -1,4 +1,4 @@
-//! The network seam: connectors and listeners are handed in, for RESP and gRPC alike.
+//! The interface to the network. Services receive their connectors and listeners through it, for both RESP and gRPC.
 
 mod accepted;
 mod listeners;
@@ -20,41 +20,41 @@ use std::pin::Pin;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UnixStream, lookup_host};
 
-/// What the address of a socket in the file system begins with.
+/// The prefix of a Unix socket's address.
 pub const UNIX: &str = "unix:";
 
-/// Connections that may wait to be accepted; `net.core.somaxconn` caps it. A client that finds the queue full tries again only after a
-/// second, and after a failover all clients connect at once. tokio's own 128 are too few for that.
+/// How many connections may wait to be accepted, capped by `net.core.somaxconn`. A client that finds the queue full retries only after a
+/// second. After a failover all clients connect at once, so tokio's default of 128 is too small.
 const LISTEN_BACKLOG: i32 = 65_535;
 
-/// The host of `host:port`, an IPv6 address without its brackets.
+/// Returns the host of `host:port`. An IPv6 address loses its brackets.
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Whether a host is this machine to whoever names it.
+/// Whether `host` is `localhost` or a loopback address.
 pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// A future in a box, as a trait object's method returns it.
+/// A boxed future, as the methods of a trait object return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A byte stream between two processes.
 pub trait Conn: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Conn for T {}
 
-/// What accepts connections.
+/// A source of incoming connections.
 pub trait Listener: Send {
-    /// Waits for a connection; returns it with the peer's address. Cancel-safe.
+    /// Waits for a connection and returns it with the peer's address. Cancel-safe.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Conn>, String)>>;
 
-    /// The address that peers connect to, `ip:port`.
+    /// Returns the address that peers connect to, as `ip:port`.
     fn local_addr(&self) -> String;
 }
 
-/// What makes connections.
+/// A network that can connect and listen.
 pub trait Net: Send + Sync {
     /// Connects to `addr`: `host:port`, with TCP_NODELAY, or `unix:PATH`. The caller sets the deadline.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>>;
@@ -83,7 +83,7 @@ impl Net for RealNet {
     }
 }
 
-/// The machine's network, with a memory of the addresses of names.
+/// The machine's network, which also remembers the addresses of host names.
 impl Net for Names {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         if addr.starts_with(UNIX) || addr.parse::<SocketAddr>().is_ok() {
@@ -123,7 +123,7 @@ async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
                 bound.push(listener.local_addr()?);
                 listeners.push(Box::new(RealListener(listener)));
             }
-            // Some peers would reach the other program there.
+            // Another program listens on this address, and some peers would reach it instead.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
             // The address belongs to another host, or this host has no IPv6.
             Err(error) => failure = error,
@@ -135,8 +135,8 @@ async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
     }
 }
 
-/// Has a connection fail whose other side is gone without a word, also while it is idle. There is no limit for unacknowledged
-/// bytes (`TCP_USER_TIMEOUT`): it would hit those too whose other side takes none for now, as a server in a long script does.
+/// Enables TCP keepalive, so that even an idle connection fails when its peer disappears silently. Sets no timeout for unacknowledged bytes
+/// (`TCP_USER_TIMEOUT`). That would also end connections whose peer has only paused reading, such as a server in a long script.
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;
@@ -182,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_listens_on_every_address_of_its_name_that_the_host_has() {
-        // No host has an address of the range for documentation.
+        // 192.0.2.1 is reserved for documentation, so no host has it.
         let hosts = ["192.0.2.1", "127.0.77.1", "127.0.77.2", "127.0.77.1"];
         let mut listener = bind_all(addresses(&hosts, 0)).await.unwrap();
         let first: SocketAddr = listener.local_addr().parse().unwrap();

@@ -1,13 +1,13 @@
-//! How many files and sockets this process may open.
+//! Raises the limit on the files and sockets that this process may open.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 
-/// Raises the limit of open files to the most that the system allows this process; returns it, `None` when there is none.
-/// Shells and service managers give a process far fewer at first, for programs that can't use more.
+/// Raises the soft limit on open files to the hard limit. Returns the new limit, or `None` if it is unlimited. Shells and service managers
+/// set a much lower soft limit, for programs that can't handle more.
 ///
 /// # Errors
-/// When the system does not raise it.
+/// When the system refuses the change.
 pub fn raise_open_files() -> io::Result<Option<u64>> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let limit = Rlimit {

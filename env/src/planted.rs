@@ -1,9 +1,8 @@
-//! Planted bugs: each is a known way to break a promise, re-introduced by name so that a test can be seen to
-//! catch it. Release builds, made without the `planted-bugs` feature, contain none of this.
+//! Enables planted bugs. Each bug is a known way to break a guarantee. A test enables it by name, to prove that the test catches it.
+//! Release builds lack the `planted-bugs` feature and contain none of this.
 
-/// Whether the bug `name` is planted in this process: named in the comma-separated environment variable
-/// `REDOUBT_PLANTED_BUGS` of a build that has the `planted-bugs` feature. Always false otherwise, and known
-/// to be so at compile time.
+/// Whether the comma-separated environment variable `REDOUBT_PLANTED_BUGS` names the bug `name`. Without the `planted-bugs` feature, the
+/// result is false at compile time.
 #[cfg(feature = "planted-bugs")]
 pub fn on(name: &str) -> bool {
     let planted = planted().iter().any(|b| b == name);
@@ -13,8 +12,8 @@ pub fn on(name: &str) -> bool {
     planted
 }
 
-/// Whether a pause is planted as `name=PATH` and a file exists at PATH: a test holds a step there for as long
-/// as it likes, and so forces an interleaving. A file that is not empty holds the ids of the processes that it is for.
+/// Whether a pause is planted as `name=PATH` and the file PATH exists. A test uses this to hold a step for any time, and so to force an
+/// interleaving. If the file is not empty, the pause applies only to the process ids in it.
 #[cfg(feature = "planted-bugs")]
 pub fn held(name: &str) -> bool {
     let path = planted()
@@ -29,8 +28,8 @@ pub fn held(name: &str) -> bool {
     held
 }
 
-/// How much the boot-time clock of this process has missed: milliseconds, in the file at PATH of a planted `clock_loses=PATH`, behind the
-/// id of the process that it is for. A paused virtual machine whose clock stood still, for a test that pauses a process.
+/// Returns how much time this process's boot-time clock has missed. A test plants `clock_loses=PATH`, and the file PATH holds a process id
+/// and then a number of milliseconds. The test can so make a paused process look like a virtual machine whose clock stopped.
 #[cfg(feature = "planted-bugs")]
 pub fn lost_time() -> std::time::Duration {
     let path = planted().iter().find_map(|b| b.strip_prefix("clock_loses="));
@@ -41,21 +40,21 @@ pub fn lost_time() -> std::time::Duration {
     std::time::Duration::from_millis(ms)
 }
 
-/// How much the boot-time clock has missed: nothing, in a build without the `planted-bugs` feature.
+/// Returns zero: without the `planted-bugs` feature, the boot-time clock misses no time.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline(always)]
 pub const fn lost_time() -> std::time::Duration {
     std::time::Duration::ZERO
 }
 
-/// Tells [`assert_catches`] that the bug's place was come to.
+/// Records for [`assert_catches`] that this process has reached the planted bug.
 #[cfg(feature = "planted-bugs")]
 fn reached() {
     use std::sync::Once;
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if let Some(path) = std::env::var_os(REACHED) {
-            // Should it fail, the test that asks for it fails.
+            // If this write fails, the test that checks for the file fails.
             let _ = std::fs::write(path, b"");
         }
     });
@@ -88,11 +87,11 @@ pub const fn held(_name: &str) -> bool {
     false
 }
 
-/// The environment variable that names the file that is made when a planted bug's place is come to.
+/// The environment variable that names a marker file. A process creates that file when it reaches a planted bug.
 const REACHED: &str = "REDOUBT_PLANTED_BUGS_REACHED";
 
-/// For tests: how long to wait for an event that must come within `limit` on a machine that is not busy. Where a planted bug may
-/// prevent it, that is all; otherwise a test fails only when the event has not come after six times as long.
+/// Returns how long a test waits for an event that takes at most `limit` on an idle machine. That is normally six times `limit`. It is just
+/// `limit` when a planted bug may prevent the event.
 pub fn patience(limit: std::time::Duration) -> std::time::Duration {
     if std::env::var_os(REACHED).is_some() {
         limit
@@ -101,18 +100,17 @@ pub fn patience(limit: std::time::Duration) -> std::time::Duration {
     }
 }
 
-/// For tests: runs the test `test` of this same test binary once more, in a process of its own in which `bug`
-/// is planted (and so in every process that it starts), and is satisfied only if the test fails there, after one of
-/// those processes has come to the bug's place: a test that fails for want of a server, say, has caught nothing.
+/// Asserts that the test `test` of this binary fails when `bug` is planted. The test runs in a new process, whose children inherit the bug.
+/// One of these processes must reach the bug: a test that fails for another reason, such as a missing server, has caught nothing.
 ///
 /// # Panics
-/// When the test passes in spite of the bug, fails before it, or was not run at all.
+/// When the test passes despite the bug, fails before it reaches the bug, or does not run.
 pub fn assert_catches(test: &str, bug: &str) {
     let exe = match std::env::current_exe() {
         Ok(exe) => exe,
         Err(e) => panic!("the test's own path is not known: {e}"),
     };
-    // Of the same module, unless it is named with one.
+    // A name without a module refers to the calling test's module.
     let thread = std::thread::current();
     let module = thread.name().and_then(|name| name.rsplit_once("::"));
     let test = match module {

@@ -1,34 +1,34 @@
-//! Ports for tests, which no other process takes meanwhile.
+//! Reserves ports for tests, so that no other process takes them.
 //!
-//! The system gives ports from 32768 up to outgoing connections, and to listeners that name none: one that was free there a
-//! moment ago may be gone before the server that was told of it listens. So tests take theirs from below, in blocks. A process
-//! that has a block listens on one port of it until it ends, so that others leave the block alone.
+//! The system assigns ports from 32768 up to outgoing connections and to listeners on port 0. A free port in that range may be taken before
+//! the test's server listens on it. Tests therefore use lower ports, in blocks. A process claims a block by listening on one of its ports
+//! until the process ends.
 
 use std::collections::VecDeque;
 use std::net::TcpListener;
 use std::sync::{Mutex, PoisonError};
 
-/// The ports from which blocks are made, half-open.
+/// The half-open range of ports that is divided into blocks.
 const FIRST: u16 = 12_000;
 const END: u16 = 32_000;
-/// What a development cluster of up to 5 nodes and 3 replicas listens on, as offsets from its base.
+/// The ports of a development cluster of up to 5 nodes and 3 replicas, as offsets from its base port.
 const OFFSETS: [u16; 21] = [
     0, 1, 2, 101, 102, 103, 104, 105, 111, 112, 113, 114, 115, 201, 211, 212, 213, 301, 302, 303, 304,
 ];
-/// Five blocks share 400 ports: each begins 20 after the one before, in the gaps between that one's ports.
+/// Five blocks interleave in a span of 400 ports. Each starts 20 after the previous block, in the gaps between its ports.
 const SPAN: u16 = 400;
 const STEP: u16 = 20;
 const SHARING: u16 = 5;
-/// Offset of the port that says that a block is taken.
+/// The offset of the port that marks a block as claimed.
 const CLAIM: u16 = 19;
-/// Once a process was given so many single ports, it is given the first ones again, if nobody listens there.
+/// How many single ports a process gets before it reuses the oldest ones that have no listener.
 const SINGLE_MAX: usize = 400;
 
 struct Taken {
     claims: Vec<TcpListener>,
-    /// Ports of this process' blocks that were not given yet.
+    /// The ports of this process's blocks that have not been handed out yet.
     left: Vec<u16>,
-    /// Those that were, the first one first.
+    /// The ports that have been handed out, oldest first.
     given: VecDeque<u16>,
 }
 
@@ -38,7 +38,7 @@ static TAKEN: Mutex<Taken> = Mutex::new(Taken {
     given: VecDeque::new(),
 });
 
-/// A base for a development cluster: its ports are this process' until it ends.
+/// Returns a base port for a development cluster. This process owns the cluster's ports until it ends.
 ///
 /// # Panics
 /// When all blocks are taken.
@@ -46,7 +46,7 @@ pub fn free_base() -> u16 {
     TAKEN.lock().unwrap_or_else(PoisonError::into_inner).claim()
 }
 
-/// A port that is this process' until it ends.
+/// Returns a port that this process owns until it ends.
 ///
 /// # Panics
 /// When all blocks are taken.
@@ -73,7 +73,7 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// [`free_port`] on loopback, as `127.0.0.1:PORT`.
+/// Returns a [`free_port`] on loopback, as `127.0.0.1:PORT`.
 ///
 /// # Panics
 /// When all blocks are taken.

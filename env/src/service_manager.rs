@@ -1,4 +1,4 @@
-//! What the service manager that started this program is told of it: systemd, in units with `Type=notify`.
+//! Reports this program's state to systemd, in units with `Type=notify`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -7,35 +7,35 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// The variable that names the service manager's socket. It is not set for a program that people start.
+/// The environment variable that names the service manager's socket. It is unset when a person starts the program.
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// How long a service manager that reads nothing may keep this program from its work.
+/// How long a send may block if the service manager does not read its socket.
 const SEND_DEADLINE: Duration = Duration::from_secs(1);
 
-/// What a program tells its service manager.
+/// A state that a program reports to its service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceState<'a> {
-    /// It can do its work. Units that are started after this one may begin.
+    /// The program is ready for work. Units that are ordered after it may start.
     Ready,
-    /// It ends in order.
+    /// The program is shutting down cleanly.
     Stopping,
-    /// What it does, for people: `systemctl status` shows this sentence.
+    /// A sentence about the program's current activity, which `systemctl status` shows.
     Doing(&'a str),
 }
 
 impl ServiceState<'_> {
-    /// The datagram, as sd_notify(3) defines it.
+    /// Returns the datagram, as sd_notify(3) defines it.
     fn message(self) -> String {
         match self {
             ServiceState::Ready => "READY=1".to_owned(),
             ServiceState::Stopping => "STOPPING=1".to_owned(),
-            // Each line is an assignment of its own.
+            // A newline would start another assignment.
             ServiceState::Doing(what) => format!("STATUS={}", what.replace('\n', " ")),
         }
     }
 }
 
-/// Tells the service manager, if there is one. A failure is logged: the program can do its work without.
+/// Reports `state` to the service manager, if there is one. A failure is only logged, because the program works without the report.
 pub(crate) fn tell(state: ServiceState<'_>) {
     let Some(socket) = std::env::var_os(SOCKET) else {
         return;

@@ -1,10 +1,13 @@
-//! A file system in memory whose power can be cut: the faulty twin of [`crate::files::RealFiles`].
+//! An in-memory file system that simulates power cuts and I/O errors. It replaces [`crate::files::RealFiles`] in tests.
 //!
-//! It promises no more than POSIX does. What was written and not synced may be there after a cut, or not, or
-//! in any part down to single bytes, in whatever order it was written, in one file or in several. Of names that were
-//! made, changed or removed and whose directory was not synced, any may be as they were before. What was synced is there.
-//! A call that failed may have done what it was asked for all the same. Deterministic: the same calls and seeds leave
-//! the same bytes.
+//! It guarantees no more than POSIX does:
+//!
+//! - Synced data survives a power cut.
+//! - Any part of the unsynced writes may survive, down to single bytes, regardless of their order or file.
+//! - Any creation, rename or removal may be lost until its directory is synced.
+//! - A call that fails may still take effect.
+//!
+//! It is deterministic: the same calls and seeds leave the same bytes.
 
 mod calls;
 mod disk;
@@ -26,21 +29,21 @@ pub struct SimFiles(Arc<Shared>);
 
 struct Shared {
     sim: Mutex<Sim>,
-    /// A sync began to wait, or one that waits may go on.
+    /// Signals that a sync has begun to wait, or that a waiting sync may continue.
     changed: Condvar,
 }
 
 struct Sim {
     disk: Disk,
     faults: Faults,
-    /// Counts power cuts: files and locks of an earlier life are dead.
+    /// Counts power cuts and kills. Files and locks from an earlier count are invalid.
     life: u64,
     sync_is_noop: bool,
     is_crowded: bool,
-    /// From which sync on they are held up; by the hold's number.
+    /// For each hold, by its number, the first sync that it blocks.
     holds: BTreeMap<u64, u64>,
     next_hold: u64,
-    /// How many syncs wait.
+    /// The number of blocked syncs.
     waiting: usize,
 }
 
@@ -50,14 +53,14 @@ impl Sim {
     }
 }
 
-/// A slow disk, as long as this lives: see [`SimFiles::hold_syncs`].
+/// A guard that blocks syncs until it is dropped. See [`SimFiles::hold_syncs`].
 pub struct HeldSyncs {
     files: SimFiles,
     number: u64,
 }
 
 impl HeldSyncs {
-    /// Blocks until `count` syncs wait at once.
+    /// Waits until `count` syncs are blocked at the same time.
     pub fn wait_for(&self, count: usize) {
         let mut sim = self.files.sim();
         while sim.waiting < count {
@@ -75,13 +78,13 @@ impl Drop for HeldSyncs {
 }
 
 impl SimFiles {
-    /// An empty file system; `seed` decides what failed calls leave behind.
+    /// Creates an empty file system. `seed` decides the effects of failed calls.
     pub fn new(seed: u64) -> Self {
         Self::build(seed, false)
     }
 
-    /// The same with a `sync_data` that does nothing and says `Ok`: the twin of the planted bug
-    /// `no_fdatasync`, to show that a test notices.
+    /// Creates an empty file system whose `sync_data` does nothing and returns `Ok`, like the planted bug `no_fdatasync`. It proves that a
+    /// test notices missing syncs.
     pub fn with_noop_sync(seed: u64) -> Self {
         Self::build(seed, true)
     }
@@ -107,18 +110,19 @@ impl SimFiles {
         self.0.sim.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Cuts the power and switches it on again. `seed` decides, file by file, what of the unsynced writes is
-    /// there then (none, all, a first part of them, any 512-byte sectors as they were at any time since the last sync, or
-    /// any runs of their bytes), and which of the unsynced changes of names (any, but none of a name that an earlier lost
-    /// one was about). Every open file and lock is dead.
+    /// Cuts the power and restores it. All open files and locks become invalid.
+    ///
+    /// `seed` decides for each file which unsynced writes survive: none, all, the first few, any 512-byte sectors in any state since the
+    /// last sync, or any runs of bytes. It also decides which unsynced changes of names survive. A change is always lost if an earlier
+    /// change of the same name is lost.
     pub fn power_cut(&self, seed: u64) {
         let mut sim = self.sim();
         sim.disk.power_cut(seed);
         self.next_life(sim);
     }
 
-    /// Kills the process, so to say: every open file and lock is dead, and a failed power is back as if it had
-    /// been the process that ended; but nothing is lost and nothing is synced, since the page cache survives.
+    /// Simulates a killed process. All open files and locks become invalid. The page cache survives, so nothing is lost and nothing is
+    /// synced. If the power has failed, that counts as the moment of the kill, and calls work again.
     pub fn kill(&self) {
         let mut sim = self.sim();
         sim.disk.kill();
@@ -131,9 +135,8 @@ impl SimFiles {
         self.0.changed.notify_all();
     }
 
-    /// Lets `calls` more changing calls happen; with the next one the power fails: it has an effect that
-    /// only a following [`SimFiles::power_cut`] (or [`SimFiles::kill`]) decides, and returns an error, as does
-    /// every call after it.
+    /// Allows `calls` more modifying calls, and cuts the power during the next one. That call and all later ones return an error. Its
+    /// effect is settled only by a later [`SimFiles::power_cut`] or [`SimFiles::kill`].
     pub fn power_off_after(&self, calls: u64) {
         self.sim().faults.power_off_after(calls);
     }
@@ -143,9 +146,10 @@ impl SimFiles {
         self.sim().faults.is_off()
     }
 
-    /// Makes the `nth` call of this kind from now (1 is the next one) fail. A failed write leaves any first
-    /// part of itself; after a failed sync nothing that was unsynced is ever synced again, though it still
-    /// reads as written; what else fails may have happened or not.
+    /// Makes the `nth` call of this kind from now fail; 1 is the next call.
+    ///
+    /// A failed write leaves a random prefix. After a failed sync, no later sync covers the writes that were unsynced, although reads still
+    /// return them. Any other failed call may or may not take effect.
     pub fn fail_nth(&self, call: Call, nth: u64, fault: Fault) {
         self.sim().faults.fail_nth(Some(call), nth, fault);
     }
@@ -155,45 +159,47 @@ impl SimFiles {
         self.sim().faults.fail_nth(None, nth, fault);
     }
 
-    /// How many calls of this kind there have been.
+    /// Returns the number of calls of this kind so far.
     pub fn calls(&self, call: Call) -> u64 {
         self.sim().faults.calls(Some(call))
     }
 
-    /// How many calls there have been.
+    /// Returns the number of all calls so far.
     pub fn all_calls(&self) -> u64 {
         self.sim().faults.calls(None)
     }
 
-    /// The calls that were made to fail so far.
+    /// Returns the calls that failed because of an injected fault.
     pub fn failed_calls(&self) -> Vec<Call> {
         self.sim().faults.failed().iter().map(|(call, _)| *call).collect()
     }
 
-    /// The same, and how each failed.
+    /// Returns the calls that failed because of an injected fault, each with its fault.
     pub fn failures(&self) -> Vec<(Call, Fault)> {
         self.sim().faults.failed().to_vec()
     }
 
-    /// The disk has this many bytes, or no end of them, which is how it begins. A file takes whole blocks of 4096 bytes,
-    /// holes too, and one for itself, as long as it has a name or is open. What does not fit fails with `ENOSPC`: a write
-    /// after as much of it as fits, and what is to be set aside keeps all that there was, as on ext4.
+    /// Sets the disk's size in bytes. `None`, the default, is unlimited.
+    ///
+    /// A file occupies space while it has a name or is open: whole blocks of 4096 bytes, including holes, plus one block for its inode. A
+    /// call that needs more space fails with `ENOSPC`. A write first writes the bytes that fit. A failed allocation keeps all free space,
+    /// as on ext4.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.sim().disk.set_capacity(bytes);
     }
 
-    /// While no block is free, every other new name fails with `ENOSPC` too, since its directory would have to grow.
+    /// Makes half of all creations and renames fail with `ENOSPC` while no block is free, as if the directory had to grow.
     pub fn set_crowded(&self, is_crowded: bool) {
         self.sim().is_crowded = is_crowded;
     }
 
-    /// Bytes that files take, as [`SimFiles::set_capacity`] counts them.
+    /// Returns the bytes that all files occupy, as [`SimFiles::set_capacity`] counts them.
     pub fn used_space(&self) -> u64 {
         self.sim().disk.used_space()
     }
 
-    /// The disk becomes slow: the `nth` `sync_data` from now (1 is the next one) and all behind it block until what is
-    /// returned is dropped, or until a power cut or kill fails them.
+    /// Simulates a slow disk. The `nth` `sync_data` from now (1 is the next) and all later ones block until the returned guard is dropped.
+    /// A power cut or a kill makes them fail.
     #[must_use = "dropping it makes the disk fast again"]
     pub fn hold_syncs(&self, nth: u64) -> HeldSyncs {
         let mut sim = self.sim();
@@ -206,10 +212,10 @@ impl SimFiles {
         }
     }
 
-    /// Flips one bit of what a file holds, durably, as rot does.
+    /// Durably flips one bit of a file, to simulate corruption.
     ///
     /// # Panics
-    /// When there is no such byte.
+    /// When the file has no such byte.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) {
         let mut bytes = self.contents(path).unwrap_or_default();
         match bytes.get_mut(byte as usize) {
@@ -219,27 +225,27 @@ impl SimFiles {
         self.put(path, &bytes);
     }
 
-    /// Bytes that can still be written, in whole blocks.
+    /// Returns the free bytes, rounded down to whole blocks.
     pub fn free_space(&self) -> u64 {
         self.sim().disk.free_space()
     }
 
-    /// What a file holds now; `None` if there is none.
+    /// Returns a file's current contents, or `None` if the file does not exist.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         self.sim().disk.contents(path)
     }
 
-    /// Makes a file hold `bytes`, durably.
+    /// Durably sets a file's contents to `bytes`.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         self.sim().disk.put(path, bytes);
     }
 
-    /// Removes a file, durably, as an operator's mistake does.
+    /// Durably removes a file, as an administrator might by mistake.
     pub fn lose(&self, path: &Path) {
         self.sim().disk.lose(path);
     }
 
-    /// All files there are, in order.
+    /// Returns the sorted paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.sim().disk.paths()
     }

@@ -5,12 +5,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A deadline passed.
+/// The error for a missed deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no answer within {0:?}")]
 pub struct Elapsed(pub Duration);
 
-/// A running task. Dropping it ends the task at its next await: a crash is a drop.
+/// A running task. Dropping this handle ends the task at its next await, so a drop acts like a crash.
 #[derive(Debug)]
 pub struct Task<T>(tokio::task::JoinHandle<T>);
 
@@ -32,7 +32,7 @@ impl<T> Drop for Task<T> {
 }
 
 impl<T> Future for Task<T> {
-    /// `None` when the task panicked; the panic itself was reported by the panic hook.
+    /// `None` if the task panicked. The panic hook has already reported the panic.
     type Output = Option<T>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

@@ -1,4 +1,4 @@
-//! Further threads for tasks. Each has its own runtime and polls its own sockets, and no task changes threads.
+//! Runs tasks on additional threads. Each thread has its own runtime and polls its own sockets. No task changes threads.
 
 use crate::{Env, Task};
 use futures_util::future::join_all;
@@ -13,7 +13,7 @@ thread_local! {
     static CURRENT: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The caller's thread. Any thread that [`Env::with_threads`] did not start counts as 0.
+/// Returns the number of the caller's thread. Any thread that [`Env::with_threads`] did not start counts as 0.
 pub(crate) fn current() -> usize {
     CURRENT.get()
 }
@@ -25,8 +25,8 @@ pub(crate) struct Thread {
 }
 
 impl Env {
-    /// The same environment with `count` threads for tasks. Thread 0 is the caller's. The others are named `NAME-1` and so on,
-    /// and end with the last clone of the environment.
+    /// Returns this environment with `count` threads for tasks. Thread 0 is the caller's. The others are named `NAME-1` and so on, and end
+    /// when the last clone of the environment is dropped.
     ///
     /// # Errors
     /// When the operating system can't start a thread or a runtime.
@@ -57,12 +57,13 @@ impl Env {
         Ok(self)
     }
 
-    /// How many threads run tasks.
+    /// Returns the number of threads that run tasks.
     pub fn threads(&self) -> usize {
         self.threads.len().max(1)
     }
 
-    /// Like [`Env::spawn`], on a thread below [`Env::threads`]. Tasks that `f` spawns run there too.
+    /// Works like [`Env::spawn`], but on the thread numbered `thread`, which is less than [`Env::threads`]. Tasks that `f` spawns run there
+    /// too.
     pub fn spawn_on<F>(&self, thread: usize, f: F) -> Task<F::Output>
     where
         F: Future + Send + 'static,

@@ -1,4 +1,4 @@
-//! Who may read the files that this process creates.
+//! Restricts access to the files that this process creates.
 
 use rustix::fs::Mode;
 use rustix::process::umask;

@@ -24,7 +24,7 @@ impl Accepted {
         }
     }
 
-    /// The socket, registered with the caller's runtime.
+    /// Returns the socket, registered with the caller's runtime.
     fn here(&mut self) -> io::Result<Pin<&mut TcpStream>> {
         let thread = threads::current();
         if self.thread != thread

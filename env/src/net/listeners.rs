@@ -1,19 +1,19 @@
-//! Several listeners as one.
+//! Combines several listeners into one.
 
 use super::{BoxFuture, Conn, Listener};
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
-/// Accepts what any of them does, in turn.
+/// A listener that accepts from each of several listeners in turn.
 pub struct Listeners {
     all: Vec<Box<dyn Listener>>,
-    /// Who is asked first the next time, so that a busy one does not keep the others waiting.
+    /// The listener to poll first next time. It rotates, so that a busy listener does not starve the others.
     first: usize,
 }
 
 impl Listeners {
-    /// All of these; at least one.
+    /// Combines the listeners in `all`, which must not be empty.
     pub fn new(all: Vec<Box<dyn Listener>>) -> Self {
         Listeners { all, first: 0 }
     }

@@ -1,6 +1,6 @@
-//! Connections that are handed out once something has been done on them first: a handshake.
+//! Runs a handshake on each accepted connection before it returns the connection.
 //!
-//! Promises that one which is slow at that keeps nobody waiting, and is given up after a while.
+//! A slow handshake does not delay other connections, and is abandoned after a deadline.
 
 use super::{BoxFuture, Conn, Listener};
 use crate::Env;
@@ -11,11 +11,11 @@ use std::io;
 /// A connection, and the peer's address.
 type Peer = (Box<dyn Conn>, String);
 
-/// What is to be done on a connection before anybody uses it: takes it and the peer's address, and returns them, or others
-/// in their place, or whatever else is made of them.
+/// The handshake that runs before a connection is used. It takes the connection and the peer's address. It returns them, their
+/// replacements, or another value made from them.
 pub type Prepare<T = Peer> = Box<dyn Fn(Box<dyn Conn>, String) -> BoxFuture<'static, io::Result<T>> + Send>;
 
-/// A listener whose connections are prepared.
+/// A listener that returns each connection after its handshake.
 pub struct Prepared<T = Peer> {
     env: Env,
     inner: Box<dyn Listener>,
@@ -24,7 +24,7 @@ pub struct Prepared<T = Peer> {
 }
 
 impl<T: Send + 'static> Prepared<T> {
-    /// Those of `inner`, each prepared.
+    /// Wraps `inner`, and runs `prepare` on each of its connections.
     pub fn new(env: Env, inner: Box<dyn Listener>, prepare: Prepare<T>) -> Self {
         Prepared {
             env,
@@ -49,10 +49,10 @@ impl<T: Send + 'static> Prepared<T> {
         }));
     }
 
-    /// The next one that is prepared. Cancel-safe.
+    /// Returns the next connection whose handshake has finished. Cancel-safe.
     ///
     /// # Errors
-    /// When the listener below can't accept.
+    /// When the inner listener fails to accept.
     pub async fn next(&mut self) -> io::Result<T> {
         loop {
             let has_room = self.under_way.len() < HANDSHAKES_MAX;

@@ -1,4 +1,4 @@
-//! The file seam over the simulated disk: what each call does, and what is left of it when it fails.
+//! Implements the file interface on the simulated disk, including the effects of failed calls.
 
 use super::faults::{Call, Fault, no_power};
 use super::inode::BLOCK_BYTES;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 impl Sim {
-    /// A call that has its effect or not, whatever it answers.
+    /// Runs a modifying call. A call that gets an injected fault may or may not take effect.
     fn change(&mut self, call: Call, effect: impl FnOnce(&mut Sim) -> io::Result<()>) -> io::Result<()> {
         self.find_room(call)?;
         let verdict = self.faults.begin(call);
@@ -17,8 +17,7 @@ impl Sim {
         verdict.answer.and(done)
     }
 
-    /// On a volume without a free block any name may need one more block for its directory, as of
-    /// [`SimFiles::set_crowded`].
+    /// Randomly refuses a new name on a full volume, because its directory may need another block. See [`SimFiles::set_crowded`].
     fn find_room(&mut self, call: Call) -> io::Result<()> {
         let adds_a_name = matches!(call, Call::Create | Call::Rename);
         match self.is_crowded && adds_a_name && self.disk.free_space() == 0 && self.faults.below(2) == 0 {
@@ -27,7 +26,7 @@ impl Sim {
         }
     }
 
-    /// A call that changes nothing.
+    /// Runs a call that changes nothing.
     fn ask(&mut self, call: Call) -> io::Result<()> {
         self.faults.begin(call).answer
     }
@@ -136,7 +135,7 @@ impl Drop for SimFile {
 }
 
 impl SimFile {
-    /// The file system, if this handle is of its present life.
+    /// Locks the file system. Fails if this handle was opened before the last power cut or kill.
     fn alive(&self) -> io::Result<MutexGuard<'_, Sim>> {
         self.still_alive(self.files.sim())
     }
@@ -155,7 +154,7 @@ impl SimFile {
         self.alive()
     }
 
-    /// Waits while sync number `number` is held up.
+    /// Waits while a hold blocks sync number `number`.
     fn wait_for_disk<'a>(&'a self, mut sim: MutexGuard<'a, Sim>, number: u64) -> MutexGuard<'a, Sim> {
         while sim.life == self.life && sim.is_held(number) {
             sim.waiting += 1;
@@ -198,7 +197,7 @@ impl File for SimFile {
         if sim.faults.is_off() {
             return verdict.answer;
         }
-        // What is written while it waits is another sync's.
+        // This sync does not cover writes that arrive while it waits.
         let changes = sim.disk.inode(self.inode).changes();
         let number = sim.faults.calls(Some(Call::Sync));
         let mut sim = self.still_alive(self.wait_for_disk(sim, number))?;

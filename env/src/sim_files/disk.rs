@@ -1,4 +1,4 @@
-//! Files by name, the room for them, and which names a power cut leaves.
+//! Tracks the simulated disk's file names and space, and decides which names survive a power cut.
 
 use super::faults::{Fault, Random};
 use super::inode::{BLOCK_BYTES, Inode, space_of};
@@ -12,18 +12,18 @@ enum NameChange {
     Remove(PathBuf),
 }
 
-/// Files, their names, and what of both is durable.
+/// The files and their names, in both their current and their durable state.
 #[derive(Default)]
 pub(super) struct Disk {
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
-    /// Of all directories, in the order of the calls.
+    /// The unsynced changes of all directories, in call order.
     unsynced_names: Vec<NameChange>,
     dirs: BTreeSet<PathBuf>,
     locks: BTreeMap<PathBuf, u64>,
-    /// Bytes; `None` for no end of them.
+    /// The disk's size in bytes, or `None` if it is unlimited.
     capacity: Option<u64>,
 }
 
@@ -112,7 +112,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the changes in `dir` durable, with the earlier ones of the same names that they rest on.
+    /// Makes the changes in `dir` durable, together with the earlier changes of the same names that they depend on.
     pub(super) fn sync_dir(&mut self, dir: &Path) {
         let mut wanted: BTreeSet<PathBuf> = BTreeSet::new();
         let mut kept = Vec::new();
@@ -156,7 +156,7 @@ impl Disk {
         len
     }
 
-    /// Writes as much of `bytes` as there is room for.
+    /// Writes as much of `bytes` as fits on the disk.
     pub(super) fn write(&mut self, inode: u64, pos: u64, mut bytes: Vec<u8>) -> io::Result<()> {
         let wanted = bytes.len() as u64;
         let fits = self.reach(inode).saturating_sub(pos).min(wanted);
@@ -176,7 +176,7 @@ impl Disk {
         Ok(())
     }
 
-    /// When there is too little, the file keeps all that there was, as on ext4.
+    /// Preallocates `len` bytes. If space is short, it fails and the file keeps all free space, as on ext4.
     pub(super) fn allocate(&mut self, inode: u64, len: u64) -> io::Result<()> {
         let reach = self.reach(inode);
         self.inode(inode).allocate(len.min(reach));
@@ -186,7 +186,7 @@ impl Disk {
         Ok(())
     }
 
-    /// How long the file can become.
+    /// Returns the length to which the file can grow.
     fn reach(&mut self, inode: u64) -> u64 {
         let free = self.free_space();
         self.inode(inode).space().saturating_add(free) - space_of(0)
@@ -196,7 +196,7 @@ impl Disk {
         self.capacity = capacity;
     }
 
-    /// Bytes in whole blocks.
+    /// Returns the free bytes, rounded down to whole blocks.
     pub(super) fn free_space(&self) -> u64 {
         let Some(capacity) = self.capacity else {
             return u64::MAX;
@@ -243,7 +243,7 @@ impl Disk {
         self.durable_names.remove(path);
     }
 
-    /// What was still open of this name no longer is.
+    /// Discards the unsynced changes of this name.
     fn settle_name(&mut self, path: &Path) {
         self.unsynced_names.retain(|c| c.paths().all(|p| p != path));
     }
@@ -267,8 +267,7 @@ impl Disk {
         self.locks.clear();
     }
 
-    /// Keeps any of the unsynced changes, in whatever order they were made, but none of a name of which an earlier
-    /// change is lost.
+    /// Keeps a random subset of the unsynced changes. A change is always lost if an earlier change of the same name is lost.
     fn names_after_cut(&mut self, random: &mut Random) {
         let (of, out_of) = [(0, 1), (1, 1), (1, 2), (15, 16), (1, 16)][random.below(5) as usize];
         let mut lost: BTreeSet<PathBuf> = BTreeSet::new();

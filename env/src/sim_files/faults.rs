@@ -1,4 +1,4 @@
-//! Which call fails, and when the power goes.
+//! Decides which calls fail, and when the power fails.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ pub enum Call {
     Read,
     /// `write_at`, `set_len`.
     Write,
-    /// Setting space aside.
+    /// `allocate`.
     Allocate,
     /// `sync_data`.
     Sync,
@@ -57,11 +57,11 @@ impl Fault {
     }
 }
 
-/// What becomes of a call.
+/// The outcome of a call.
 pub(super) struct Verdict {
-    /// What it returns, unless what it was to do can't be done.
+    /// The call's result, unless the operation itself fails.
     pub(super) answer: io::Result<()>,
-    /// Whether it has its effect, which a failed call may have all the same.
+    /// Whether the call takes effect. A failed call may do so too.
     pub(super) happens: bool,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Faults {
     calls: BTreeMap<Call, u64>,
     planned: Vec<Plan>,
     failed: Vec<(Call, Fault)>,
-    /// Changing calls left before the power fails.
+    /// The number of modifying calls that remain before the power fails.
     left: Option<u64>,
     off: bool,
 }
@@ -123,7 +123,7 @@ impl Faults {
         &self.failed
     }
 
-    /// Counts a call and says what becomes of it.
+    /// Counts a call and decides its outcome.
     pub(super) fn begin(&mut self, call: Call) -> Verdict {
         let off_before = self.off;
         if call.changes() && !self.off {
@@ -161,7 +161,7 @@ impl Faults {
         }
     }
 
-    /// A number below `n`, which is not 0.
+    /// Returns a random number below `n`, which must not be 0.
     pub(super) fn below(&mut self, n: u64) -> u64 {
         self.random.below(n)
     }

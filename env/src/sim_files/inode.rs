@@ -1,11 +1,11 @@
-//! The bytes of one file: what is on the disk, what is only in memory, and what a power cut makes of the difference.
+//! Tracks one file's bytes on disk and in memory, and decides which unsynced bytes survive a power cut.
 
 use super::faults::Random;
 use std::collections::BTreeMap;
 
-/// What a disk writes as a whole, mostly.
+/// The unit that a disk usually writes atomically.
 const SECTOR_BYTES: u64 = 512;
-/// What a file system allots.
+/// The unit that a file system allocates.
 pub(super) const BLOCK_BYTES: u64 = 4096;
 
 #[derive(Default)]
@@ -13,11 +13,11 @@ pub(super) struct Inode {
     durable: Vec<u8>,
     now: Vec<u8>,
     unsynced: Vec<Change>,
-    /// How many changes came before those in `unsynced`.
+    /// The number of changes before those in `unsynced`.
     settled: u64,
-    /// So many bytes are set aside for it.
+    /// The number of preallocated bytes.
     allotted: u64,
-    /// How many times it is open.
+    /// The number of open handles.
     pub(super) handles: u32,
 }
 
@@ -44,7 +44,7 @@ fn write(to: &mut Vec<u8>, pos: u64, bytes: &[u8]) {
 }
 
 impl Inode {
-    /// One that holds `bytes`, durably.
+    /// Durably replaces the contents with `bytes`.
     pub(super) fn put(&mut self, bytes: &[u8]) {
         self.settled += self.unsynced.len() as u64;
         self.unsynced.clear();
@@ -56,13 +56,13 @@ impl Inode {
         &self.now
     }
 
-    /// Bytes that it takes of the disk: whole blocks, holes too, and one block for itself.
+    /// Returns the bytes that the file occupies: whole blocks, including holes, plus one block for the inode.
     pub(super) const fn space(&self) -> u64 {
         let len = self.now.len() as u64;
         space_of(if len > self.allotted { len } else { self.allotted })
     }
 
-    /// Sets space aside; durable at once, as nobody promises.
+    /// Preallocates `len` bytes. Here that is durable at once, although no real file system guarantees it.
     pub(super) fn allocate(&mut self, len: u64) {
         self.allotted = self.allotted.max(len);
     }
@@ -71,7 +71,7 @@ impl Inode {
         self.change(Change::Write { pos, bytes });
     }
 
-    /// Gives back what was set aside behind the new end, unless the file grows.
+    /// Sets the length. Frees preallocated space after the new end, unless the file grows.
     pub(super) fn set_len(&mut self, len: u64) {
         if len <= self.now.len() as u64 {
             self.allotted = self.allotted.min(len);
@@ -84,12 +84,12 @@ impl Inode {
         self.unsynced.push(change);
     }
 
-    /// How many changes there have been.
+    /// Returns the number of changes so far.
     pub(super) const fn changes(&self) -> u64 {
         self.settled + self.unsynced.len() as u64
     }
 
-    /// Makes all but the changes behind the first `changes` durable.
+    /// Makes the file's first `changes` changes durable.
     pub(super) fn sync(&mut self, changes: u64) {
         let count = changes.saturating_sub(self.settled) as usize;
         for change in self.unsynced.drain(..count) {
@@ -98,8 +98,8 @@ impl Inode {
         self.settled += count as u64;
     }
 
-    /// After a failed sync the pages count as clean, as on Linux: some of them are on the disk, the others never will
-    /// be, though all read as written.
+    /// Simulates a failed sync on Linux, which marks the pages as clean. Some of them are on disk and the others never will be, but reads
+    /// still return all written data.
     pub(super) fn fail_sync(&mut self, random: &mut Random) {
         let changes = std::mem::take(&mut self.unsynced);
         self.settled += changes.len() as u64;
@@ -114,7 +114,7 @@ impl Inode {
         self.handles = 0;
     }
 
-    /// Decides what of `changes`, which are all that is not synced, reached the disk all the same.
+    /// Decides which parts of `changes`, the whole list of unsynced changes, have reached the disk anyway.
     fn survive(&mut self, changes: &[Change], random: &mut Random) {
         if changes.is_empty() {
             return;
@@ -123,7 +123,7 @@ impl Inode {
             0 => 0,
             1 => changes.len(),
             2 => random.below(changes.len() as u64 + 1) as usize,
-            // Any sectors, most of them, few of them.
+            // Keep half of the sectors, most of them, or few of them.
             3 => return self.keep_sectors(changes, random, 1, 2),
             4 => return self.keep_sectors(changes, random, 15, 16),
             5 => return self.keep_sectors(changes, random, 1, 16),
@@ -132,9 +132,8 @@ impl Inode {
         changes[..first].iter().for_each(|c| c.apply(&mut self.durable));
     }
 
-    /// Keeps each sector with the chance `of / out_of`, as it was after any of the writes to it: a page goes
-    /// to the disk with everything written to it until then, so a later write never survives without an
-    /// earlier one to the same sector.
+    /// Keeps each sector with probability `of / out_of`, in its state after a random one of its writes. A page reaches the disk with all
+    /// writes so far, so a write never survives without the earlier writes to the same sector.
     fn keep_sectors(&mut self, changes: &[Change], random: &mut Random, of: u64, out_of: u64) {
         let mut sectors: BTreeMap<u64, Vec<(u64, &[u8])>> = BTreeMap::new();
         for change in changes {
@@ -164,7 +163,7 @@ impl Inode {
         self.keep_len(random);
     }
 
-    /// Keeps any runs of bytes of any of the writes, whatever became of those before them.
+    /// Keeps random runs of bytes from each write, regardless of which earlier writes survive.
     fn keep_runs(&mut self, changes: &[Change], random: &mut Random) {
         for change in changes {
             let Change::Write { pos, bytes } = change else {
@@ -185,7 +184,7 @@ impl Inode {
         self.keep_len(random);
     }
 
-    /// A file's length may reach the disk before what was written up to there.
+    /// Randomly keeps the file's new length, which may reach the disk before the data does.
     fn keep_len(&mut self, random: &mut Random) {
         if self.durable.len() < self.now.len() && random.below(2) == 0 {
             self.durable.resize(self.now.len(), 0);
@@ -193,7 +192,7 @@ impl Inode {
     }
 }
 
-/// Bytes that a file of `len` bytes takes.
+/// Returns the bytes that a file of length `len` occupies.
 pub(super) const fn space_of(len: u64) -> u64 {
     BLOCK_BYTES * (1 + len.div_ceil(BLOCK_BYTES))
 }

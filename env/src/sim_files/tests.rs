@@ -1,4 +1,4 @@
-//! The simulated disk keeps what it must, and loses what it may.
+//! Tests that the simulated disk keeps synced data, and can lose unsynced data in each way that POSIX allows.
 
 use super::*;
 use crate::files::{File, Files, Mode, set_aside};
@@ -46,7 +46,7 @@ fn what_was_synced_is_there_after_a_cut_and_what_was_not_may_be_in_any_state() {
     );
 }
 
-/// In how many of 200 power cuts after `make` the state that `is` asks for comes out.
+/// Runs `make` and cuts the power, with 200 seeds. Returns how often `is` holds afterwards.
 fn cuts(make: impl Fn(&SimFiles), is: impl Fn(&SimFiles) -> bool) -> usize {
     let came_out = (0..200).filter(|seed| {
         let files = SimFiles::new(*seed);
@@ -121,7 +121,7 @@ fn changes_of_names_survive_in_any_order_but_each_file_has_one_name() {
     };
     assert_eq!(cuts(make, twice), 0);
 
-    // Within one directory too.
+    // The same holds within one directory.
     let siblings = |files: &SimFiles| ["a", "b"].iter().for_each(|name| drop(file(files, name)));
     let only_b = |files: &SimFiles| files.paths() == [at(dir(), "b")];
     assert!(cuts(siblings, only_b) > 5);
@@ -216,7 +216,7 @@ fn any_chosen_call_fails_and_may_have_happened() {
     };
     let whole = SimFiles::new(1);
     calls(&whole).unwrap();
-    // The first two are of `file`, which expects no fault.
+    // The first two calls come from `file`, which must not fail.
     assert_eq!(whole.all_calls(), 7);
     let failed = (3..=7).flat_map(|nth| {
         let files = SimFiles::new(nth);
@@ -248,7 +248,7 @@ fn a_full_disk_takes_nothing_until_there_is_room() {
     assert_eq!(files.free_space(), 5 * 4096, "a file takes a block by itself");
     put(&f, 0, &[1; 4097]);
     assert_eq!(files.free_space(), 3 * 4096);
-    // As much as fits is written; what is there can be written over.
+    // The bytes that fit are written. Existing bytes can still be overwritten.
     full(f.write_at(&[IoSlice::new(&[2; 5 * 4096])], 4096).unwrap_err());
     assert_eq!(files.free_space(), 0);
     assert_eq!(files.contents(&dir().join("f")).unwrap()[4096..], [2; 4 * 4096]);
@@ -258,7 +258,7 @@ fn a_full_disk_takes_nothing_until_there_is_room() {
 
     files.set_capacity(Some(9 * 4096));
     put(&file(&files, "g"), 0, &[4; 4096]);
-    // What has no name any more takes its room as long as it is open.
+    // A removed file occupies its space while it is open.
     files.remove(&dir().join("f")).unwrap();
     assert_eq!(files.free_space(), 4096);
     drop(f);

@@ -1,4 +1,4 @@
-//! Which files there are, where each editlog and record lies, and whether there is room.
+//! Manages the log's files: which files exist, where each editlog and record is, and how much space is left.
 
 pub(super) mod beginning;
 pub(super) mod damage;

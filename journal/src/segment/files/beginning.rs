@@ -1,19 +1,19 @@
-//! Where the log begins, once what was before is trimmed.
+//! Records where a trimmed log begins.
 //!
 //! ```text
-//! beginning-SEGMENT    twice the same, each with a checksum of its own:
-//! 0   magic "RDBTBEGN"
-//! 8   version, u32
-//! 12  the first segment, u32
-//! 16  the last record that is trimmed: term, leader, index, u64 each
-//! 40  bytes of the state, u32
-//! 44  what the log up to there had made of the state machine
-//! ..  CRC-32 of all before
+//! beginning-NUMBER     two identical copies, each with its own checksum:
+//!   0   magic "RDBTBEGN"
+//!   8   version, u32
+//!   12  the first editlog, u32
+//!   16  the last trimmed record: term, leader, index, u64 each
+//!   40  length of the state, u32
+//!   44  the state machine at that record
+//!   ..  CRC-32 of all preceding bytes
 //! ```
 //!
-//! It is published before anything is removed, and the newest counts; so a crash at any step leaves either the old beginning and all
-//! behind it, or the new one and files that the next opening removes. Without it what is trimmed would be missing, which is damage.
-//! It holds what nothing else on this node has: so it holds it twice, and is made again when one of the two is damaged.
+//! The node publishes this file before it removes anything, and the newest such file counts. A crash leaves either the old beginning with
+//! its whole log, or the new beginning with obsolete files that the next start removes. Without this file, trimmed editlogs would look like
+//! damage. No other file on the node has this state, so the file holds two copies, and is rewritten when one is damaged.
 
 use super::file;
 use super::spares::Space;
@@ -24,27 +24,27 @@ use redoubt_env::files::{Files, Mode};
 use std::io::{ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
-/// What the file is called, for people.
+/// The file's name in messages.
 pub(crate) const BEGINNING: &str = "beginning";
 const MAGIC: &[u8; 8] = b"RDBTBEGN";
 const VERSION: u32 = 1;
 const PREFIX: &str = "beginning-";
 const STATE_AT: usize = 44;
-/// Bytes of a state at most.
+/// The maximum size of the state.
 const STATE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Where a log begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Beginning {
-    /// Its first segment.
+    /// The log's first editlog.
     pub(crate) segment: u32,
-    /// The last record that is trimmed. It may lie in that segment.
+    /// The last trimmed record. It may be in the first editlog.
     pub(crate) trimmed: LogId,
-    /// What the log up to there had made of the state machine.
+    /// The state machine at the last trimmed record.
     pub(crate) state: Vec<u8>,
 }
 
-/// Whether a file's name is that of a beginning, also of one that was being made.
+/// Whether `name` belongs to a beginning file, finished or not.
 pub(crate) fn is_one(name: &str) -> bool {
     segment_of(name.strip_suffix(".new").unwrap_or(name)).is_some()
 }
@@ -58,7 +58,7 @@ fn path_of(dir: &Path, segment: u32) -> PathBuf {
 }
 
 impl Beginning {
-    /// One of the two copies.
+    /// Encodes one of the two copies.
     fn encode(&self) -> Vec<u8> {
         let mut b = MAGIC.to_vec();
         b.extend_from_slice(&VERSION.to_le_bytes());
@@ -92,8 +92,8 @@ impl Beginning {
         })
     }
 
-    /// Makes it the log's beginning: durable when this returns. On a disk without room for it, it is written into the spare that is
-    /// kept for it, or into one for a segment: it is what lets the log give room back.
+    /// Durably makes this the log's beginning. On a full disk it uses the beginning's reserved spare, or else an editlog's spare, because
+    /// the log can free space only after this write.
     pub(crate) fn publish(&self, files: &dyn Files, dir: &Path, space: &Space) -> Result<(), Failure> {
         let mut published = self.publish_in(files, dir, None);
         let spares: [&dyn Fn() -> Option<PathBuf>; 2] = [&|| space.take_for_beginning(), &|| {
@@ -105,7 +105,7 @@ impl Beginning {
             {
                 published = self.publish_in(files, dir, Some(&spare));
                 if published.is_err() {
-                    // Its directory may have no room for another name: the next attempt has what this gives back.
+                    // The directory may have no space for another name. Removing the spare frees space for the next attempt.
                     file::remove(files, &spare)?;
                 }
             }
@@ -139,20 +139,21 @@ impl Beginning {
     }
 }
 
-/// What tells where the log in a directory begins.
+/// The result of the search for a directory's beginning file.
 pub(crate) struct Told {
-    /// `None`: nothing was trimmed yet.
+    /// `None` if nothing has been trimmed yet.
     pub(crate) beginning: Option<Beginning>,
-    /// One of its two copies is damaged.
+    /// Whether one of the two copies is damaged.
     pub(crate) is_spoilt: bool,
-    /// Names of files that count no more.
+    /// The names of obsolete beginning files.
     pub(crate) leftovers: Vec<String>,
 }
 
-/// Looks for the beginning among the `names` of `dir`. Changes nothing.
+/// Finds the beginning among the `names` of `dir`. Changes nothing.
 ///
 /// # Errors
-/// When both copies of the newest one are damaged: what is before it may be gone, and the state there is.
+/// When the newest file can't be read, or both of its copies are damaged. An older file is no substitute, because the editlogs that follow
+/// it may be gone.
 pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<Told, OpenError> {
     let newest = names.iter().filter_map(|n| segment_of(n)).max();
     let leftovers = names
@@ -171,7 +172,7 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<To
     let opened = files
         .open(&path, Mode::Write)
         .map_err(OpenError::io("open", &path))?;
-    // What is read here may never have reached the disk: from here on it counts as durable.
+    // The contents may be only in the page cache. Sync them, because from here on they count as durable.
     opened.sync_data().map_err(OpenError::io("sync", &path))?;
     let bytes = file::read_what_can_be(&*opened, &path)?;
     let rot = || OpenError::Rot {
@@ -197,7 +198,7 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<To
     })
 }
 
-/// Removes the files of earlier beginnings than that at `segment`.
+/// Removes the beginning files of editlogs before `segment`.
 pub(crate) fn remove_earlier(files: &dyn Files, dir: &Path, segment: u32) -> Result<(), Failure> {
     let names = match files.list(dir) {
         Ok(names) => names,

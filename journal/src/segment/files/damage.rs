@@ -1,22 +1,22 @@
-//! Damage in the files: where it was found, and which patches stand in for earlier damage.
+//! Describes where corruption was found, and which patches replace earlier corruption.
 
 use super::layout::Lies;
 use super::patch::{PATCH_BIT, Patches};
 use std::path::PathBuf;
 
-/// What was found damaged.
+/// The location of corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rot {
     /// The file.
     pub path: PathBuf,
-    /// The segment's number; a patch's belongs to no segment.
+    /// The editlog's number, or `None` if the corruption is in a patch.
     pub segment: Option<u32>,
-    /// Where in the file, bytes: the damage is there or behind it.
+    /// The byte offset in the file. The corruption is at or after it.
     pub offset: u64,
 }
 
 impl Rot {
-    /// At byte `offset` of `number`, a segment or a patch, which lies there.
+    /// Locates byte `offset` of the editlog or patch `number`, which is stored at `lies`.
     pub(crate) fn at(lies: &Lies, number: u32, offset: u32) -> Rot {
         Rot {
             path: lies.path.to_path_buf(),
@@ -26,7 +26,7 @@ impl Rot {
     }
 }
 
-/// What is told at start and does not change while the node runs.
+/// The facts that recovery finds at start. They do not change while the node runs.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     pub(crate) patches: Patches,

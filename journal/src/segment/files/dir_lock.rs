@@ -1,7 +1,6 @@
-//! The lock on a directory, for all threads that change files there.
+//! Shares a directory's lock among all threads that change its files.
 //!
-//! Promises that nothing is changed once it was let go, by whichever thread: the directory may be another's then, or be under
-//! repair.
+//! No thread changes a file after the lock is released. By then the directory may have another owner, or be under repair.
 
 use crate::segment::mutex::lock;
 use redoubt_env::files::DirLock;
@@ -11,7 +10,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone)]
 pub(crate) struct Held(Arc<Mutex<Option<Box<dyn DirLock>>>>);
 
-/// Whoever has this lets go by dropping it, and waits for a change that is being made.
+/// The lock's owner. Dropping it waits for any change in progress, and then releases the lock.
 pub(crate) struct Hold(Held);
 
 impl Hold {
@@ -31,7 +30,7 @@ impl Drop for Hold {
 }
 
 impl Held {
-    /// Makes a change, unless the lock was let go: then `None`.
+    /// Runs `make` under the lock. Returns `None` if the lock has been released.
     pub(crate) fn change<T>(&self, make: impl FnOnce() -> T) -> Option<T> {
         let held = lock(&self.0);
         held.is_some().then(make)

@@ -1,9 +1,8 @@
-//! A witness beside the log: how far it was durable, and the header of the segment in which it went on.
+//! Keeps the file `end`, which records how far the log was durable and the header of the last editlog.
 //!
-//! A file that a file system cut short, or lost, has nothing behind the cut that could tell of what was there, and looks as if
-//! the log had ended. This file tells. It is written when the log goes on in another segment, before that gets its first
-//! record, and every second while there is more to say; so it is never ahead of the log, and behind it by what was written since.
-//! A witness only: what it says can turn an end into damage, never the other way round, so it may be old, or lost.
+//! A shortened or lost editlog would look like the end of the log. This file is a witness that reveals such damage. The node writes it
+//! before the first record of a new editlog, and every second while the log grows. It may lag behind the log, but is never ahead. It can
+//! reveal damage but never hide it, so a stale or lost file is safe.
 
 use super::slots::Slots;
 use crate::segment::record::error::{Failure, OpenError};
@@ -16,12 +15,12 @@ use std::path::{Path, PathBuf};
 pub(crate) const END: &str = "end";
 const MAGIC: [u8; 8] = *b"RDBTENDS";
 
-/// What the file says.
+/// The contents of the file `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Witness {
-    /// Everything before was durable.
+    /// Everything before this position was durable.
     pub(crate) durable: Position,
-    /// The header of the last segment.
+    /// The header of the last editlog.
     pub(crate) header: SegmentHeader,
 }
 
@@ -39,18 +38,18 @@ impl Witness {
             durable: Position::from_u64(u64::from_le_bytes(*durable)),
             header: SegmentHeader::decode_front(front)?,
         };
-        // There is nothing behind the last segment.
+        // The durable position can't be beyond the last editlog.
         (witness.durable.segment <= witness.header.segment).then_some(witness)
     }
 }
 
-/// The open file.
+/// The open file `end`.
 pub(crate) struct EndFile {
     slots: Slots,
     said: Witness,
 }
 
-/// What stands there, for one who changes nothing: the witness, unless it is lost; and whether a copy of it is.
+/// Reads the file without changing it. Returns the witness, unless it is lost, and whether any copy is damaged or lost.
 pub(crate) fn peek(files: &dyn Files, dir: &Path) -> Result<(Option<Witness>, bool), OpenError> {
     match Slots::peek(files, &path(dir), MAGIC) {
         Ok((payload, damaged)) => {
@@ -69,7 +68,7 @@ fn path(dir: &Path) -> PathBuf {
 fn is_lost(e: &OpenError) -> bool {
     match e {
         OpenError::Slots { .. } => true,
-        // A page that can't be read; a failed sync is another thing, and final.
+        // An unreadable page counts as a loss. A failed sync does not: it is fatal.
         OpenError::Io {
             verb: "read", source, ..
         } => is_unreadable(source),
@@ -79,7 +78,7 @@ fn is_lost(e: &OpenError) -> bool {
 }
 
 impl EndFile {
-    /// Opens the file and has it say `now`; one that is lost is made anew.
+    /// Opens the file and saves `now` in it. Recreates a lost file.
     pub(crate) fn open(files: &dyn Files, dir: &Path, now: Witness) -> Result<Self, OpenError> {
         let loaded = match Slots::load(files, &path(dir), MAGIC) {
             Ok((slots, payload)) => Witness::decode(&payload).map(|said| EndFile { slots, said }),
@@ -95,22 +94,22 @@ impl EndFile {
         Ok(end)
     }
 
-    /// Makes the file.
+    /// Creates the file with the contents `now`.
     pub(crate) fn create(files: &dyn Files, dir: &Path, now: Witness) -> Result<Self, OpenError> {
         let slots = Slots::create(files, &path(dir), MAGIC, &now.encode())?;
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
         Ok(EndFile { slots, said: now })
     }
 
-    /// Whether it says less than `now`.
+    /// Whether the saved witness differs from `now`.
     pub(crate) fn is_behind(&self, now: Witness) -> bool {
         self.said != now
     }
 
-    /// Says `now`, durably. Everything before its position MUST be durable.
+    /// Saves `now` durably. Everything before its position MUST be durable.
     ///
     /// # Errors
-    /// A failed write or sync, which is final.
+    /// When a write or sync fails, which is fatal.
     pub(crate) fn say(&mut self, now: Witness) -> Result<(), Failure> {
         if self.said != now {
             self.slots.save(&now.encode())?;
@@ -119,7 +118,7 @@ impl EndFile {
         Ok(())
     }
 
-    /// As of [`Slots::mend`].
+    /// Rewrites a damaged slot. See [`Slots::mend`].
     pub(crate) fn mend(&mut self) -> Result<bool, Failure> {
         self.slots.mend()
     }

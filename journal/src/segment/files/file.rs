@@ -1,4 +1,4 @@
-//! Segment files by name: made, listed and read, and nothing about what is in their records.
+//! Names, creates and reads editlog files. It knows nothing about their records.
 
 use super::merged;
 use super::patch::PATCH_BIT;
@@ -14,10 +14,10 @@ pub(crate) const PREFIX: &str = "editlog-";
 const PATCH_PREFIX: &str = "patch-";
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 const ZERO_SLICES_MAX: u64 = 64;
-/// What is read at once where a disk can't read all: no smaller part of it is ever lost alone.
+/// The size of each read after a larger read has failed. A disk never loses less than one page.
 const PAGE_BYTES: usize = 4096;
 
-/// Where segment `number` lies; a patch, if the number has [`PATCH_BIT`].
+/// Returns the path of editlog `number`, or of a patch if the number has [`PATCH_BIT`].
 pub(crate) fn path_of(dir: &Path, number: u32) -> PathBuf {
     match number & PATCH_BIT {
         0 => dir.join(format!("{PREFIX}{number:010}")),
@@ -25,12 +25,12 @@ pub(crate) fn path_of(dir: &Path, number: u32) -> PathBuf {
     }
 }
 
-/// The number of the segment in the file `name`.
+/// Returns the number of the editlog in the file `name`.
 pub(crate) fn number_of(name: &str) -> Option<u32> {
     number_behind(PREFIX, name)
 }
 
-/// The number of the patch in the file `name`, its [`PATCH_BIT`] set.
+/// Returns the number of the patch in the file `name`, with [`PATCH_BIT`] set.
 pub(crate) fn patch_of(name: &str) -> Option<u32> {
     number_behind(PATCH_PREFIX, name).map(|n| n | PATCH_BIT)
 }
@@ -41,14 +41,14 @@ fn number_behind(prefix: &str, name: &str) -> Option<u32> {
     digits.parse().ok().filter(|n| n & PATCH_BIT == 0)
 }
 
-/// Bytes of the log's files in `dir`.
+/// Returns the total size of the log's files in `dir`.
 pub(crate) fn bytes_in(files: &dyn Files, dir: &Path) -> io::Result<u64> {
     let names = files.list(dir)?;
     let is_ours =
         |n: &&String| number_of(n).or_else(|| patch_of(n)).is_some() || merged::range_of(n).is_some();
     let bytes = names.iter().filter(is_ours).map(|name| {
         match files.open(&dir.join(name), Mode::Read) {
-            // Merged since, and counted there the next time.
+            // The file has just been merged. The next call counts its bytes in the merged file.
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
             opened => opened?.len(),
         }
@@ -56,7 +56,7 @@ pub(crate) fn bytes_in(files: &dyn Files, dir: &Path) -> io::Result<u64> {
     bytes.sum()
 }
 
-/// Removes a file, if it is there. Durable once the directory is synced.
+/// Removes a file if it exists. The removal is durable once the directory is synced.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> Result<(), Failure> {
     match files.remove(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Failure::new("remove", path)(e)),
@@ -80,8 +80,8 @@ pub(crate) fn write_zeros(file: &dyn File, mut from: u64, to: u64) -> io::Result
     Ok(())
 }
 
-/// Makes what was written to `file` durable. Never tried again: after a failure the kernel may count pages as clean that
-/// never reached the disk, and a second call would say `Ok` to that.
+/// Makes the writes to `file` durable. Never retries: after a failure the kernel may mark unwritten pages as clean, and a second sync would
+/// wrongly succeed.
 pub(crate) fn sync(file: &dyn File, path: &Path) -> Result<(), Failure> {
     match file.sync_data() {
         Err(_) if redoubt_env::planted::on("fsync_retried") => file.sync_data(),
@@ -90,7 +90,7 @@ pub(crate) fn sync(file: &dyn File, path: &Path) -> Result<(), Failure> {
     .map_err(Failure::new(SYNC, path))
 }
 
-/// Makes the file `number`, a segment or a patch, as of [`publish_as`].
+/// Publishes the editlog or patch `number` with [`publish_as`].
 pub(crate) fn publish(
     files: &dyn Files,
     dir: &Path,
@@ -101,8 +101,8 @@ pub(crate) fn publish(
     publish_as(files, dir, &path_of(dir, number), spare, fill)
 }
 
-/// Makes the file `path` in `dir` with what `fill` writes into it: content and name are durable before this returns, so it is
-/// there whole or not at all. Replaces a file of the same name. Uses up `spare`, if there is one.
+/// Creates the file `path` in `dir`, and lets `fill` write its contents. The file appears whole or not at all, and is durable on return.
+/// Replaces any file of the same name. Reuses the file `spare`, if given.
 pub(crate) fn publish_as(
     files: &dyn Files,
     dir: &Path,
@@ -128,7 +128,7 @@ pub(crate) fn publish_as(
     Ok(file)
 }
 
-/// A segment that was made.
+/// A newly created editlog.
 pub(crate) struct Created {
     pub(crate) file: Arc<dyn File>,
     pub(crate) header_crc: u32,
@@ -136,8 +136,8 @@ pub(crate) struct Created {
     pub(crate) bytes: u32,
 }
 
-/// Makes a segment of `bytes` at least, its header and then zeros, from `spare` if there is one. A header that can't be read
-/// is never a crash's doing.
+/// Creates an editlog of at least `bytes`, with its header followed by zeros. Reuses `spare`, if given. A crash can never leave the editlog
+/// with an unreadable header.
 pub(crate) fn create(
     files: &dyn Files,
     dir: &Path,
@@ -168,7 +168,7 @@ pub(crate) fn create(
     })
 }
 
-/// Reads a segment's header block; returns it with its checksum.
+/// Reads an editlog's header block and returns it with its checksum.
 pub(crate) fn read_header(
     file: &dyn File,
     path: &Path,
@@ -188,7 +188,7 @@ pub(crate) fn read_header(
             found,
             supported: FORMAT_VERSION,
         }),
-        // A file gets its name only once its header is durable.
+        // This is corruption, not a torn write: a file gets its name only after its header is durable.
         Err(HeaderError::Damaged) => Err(OpenError::Rot {
             path,
             segment: number,
@@ -198,8 +198,8 @@ pub(crate) fn read_header(
     }
 }
 
-/// Reads a whole file, with zeros for what the disk can't read: to whoever checks records that is damage like any other,
-/// and repaired like it. Not for a file whose end is still open, where zeros would look as if nothing had been written.
+/// Reads a whole file, with zeros for unreadable pages. The record checks then find these zeros, and they are repaired like any other
+/// damage. Must not be used for the active editlog, where zeros would look like the end of the log.
 pub(crate) fn read_what_can_be(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
     match read_all(file, path) {
         Err(OpenError::Io { source, .. }) if is_unreadable(&source) => {}
@@ -211,7 +211,7 @@ pub(crate) fn read_what_can_be(file: &dyn File, path: &Path) -> Result<Vec<u8>, 
     Ok(bytes)
 }
 
-/// Reads at `pos` into `buf`, with zeros for what the disk can't read, and behind the end of the file.
+/// Fills `buf` from `pos`, with zeros for unreadable pages and for bytes after the end of the file.
 pub(crate) fn fill_with_what_can_be_read(
     file: &dyn File,
     path: &Path,

@@ -1,6 +1,6 @@
-//! The running server's stream, from the link to the disk, and from there to the journal.
+//! Copies the running server's stream from the link to the spool, and from there to the journal.
 //!
-//! Promises that the server is always read, whatever the journal does, and that what goes to the journal is its stream without a gap.
+//! The follower keeps reading the server, however slow the journal is. The journal receives the stream without a gap.
 
 use super::AdoptError;
 use super::spool::Spool;
@@ -16,44 +16,44 @@ use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
 
-/// Read at once, bytes.
+/// The size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// How often the server is told that somebody listens: it closes links that it does not hear from.
+/// The time between two ACKs. The server closes a link on which it receives nothing.
 const ACK_EVERY: Duration = Duration::from_secs(1);
-/// How often a link that was cut is made again before the stream counts as lost.
+/// The number of attempts to attach before the stream counts as lost.
 const ATTACHES_MAX: u32 = 10;
-/// Pause between two of them.
+/// The pause between two attempts.
 const ATTACH_PAUSE: Duration = Duration::from_millis(500);
-/// So little may still be on its way when a proxy is to go on from here: its server's backlog holds it many times.
+/// The most that the journal may lag when a proxy takes over. The server's backlog is many times larger.
 const NEAR_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Everything between the server and the journal.
+/// The link, spool and buffer that carry the stream from the server to the journal.
 pub(super) struct Follower {
     env: Env,
     target: Target,
     link: Link,
     spool: Spool,
     input: BytesMut,
-    /// End of what the server has sent.
+    /// The end of the bytes that the server has sent.
     sent: Offset,
     buffer: DoubleBuffer,
-    /// What the server may be told to have arrived: nothing before the journal has begun.
+    /// The offset for the next ACK. It is zero until the journal has committed an append.
     acked: Offset,
     ack_due: BootTime,
 }
 
-/// What came of listening to the server.
+/// The result of waiting for the server.
 enum Heard {
-    /// Something, which is kept.
+    /// Bytes arrived and are in the spool.
     Bytes,
-    /// It has not heard from us for a while.
+    /// An ACK is due.
     Nothing,
-    /// The link is gone.
+    /// The link was cut.
     Cut,
 }
 
 impl Follower {
-    /// Attaches to the server at `target`, whose stream has `db` selected there.
+    /// Attaches to the server at `target`. `db` is the database that the stream has selected at that offset.
     pub(super) async fn attach(env: &Env, target: Target, db: Db, spool: &Path) -> Result<Self, AdoptError> {
         let bounds = Bounds {
             entry_max: ENTRY_PAYLOAD_BYTES_MAX,
@@ -72,17 +72,17 @@ impl Follower {
         })
     }
 
-    /// End of what the journal holds of the stream.
+    /// Returns the end of the committed stream.
     pub(super) fn committed(&self) -> Offset {
         self.buffer.committed()
     }
 
-    /// The replid that the server writes under.
+    /// Returns the replid that the server writes under.
     pub(super) fn replid(&self) -> ReplId {
         self.target.under
     }
 
-    /// Keeps what the server sends until `done` is ready.
+    /// Spools the server's stream until `done` is ready.
     pub(super) async fn meanwhile<T>(&mut self, done: impl Future<Output = T>) -> Result<T, AdoptError> {
         let mut done = std::pin::pin!(done);
         loop {
@@ -95,7 +95,7 @@ impl Follower {
         }
     }
 
-    /// Keeps what the server has sent, or says what is to be done. Cancel-safe.
+    /// Spools the server's next bytes, or returns that an ACK is due or the link was cut. Cancel-safe.
     async fn hear(&mut self) -> Result<Heard, AdoptError> {
         self.input.clear();
         self.input.reserve(READ_BYTES);
@@ -113,13 +113,13 @@ impl Follower {
         }
     }
 
-    /// Does what follows from what was heard. Not to be cut short: half a command on the link would break it.
+    /// Sends the ACK or attaches again. Not cancel-safe: half a command would break the link.
     async fn answer(&mut self, heard: Heard) -> Result<(), AdoptError> {
         match heard {
             Heard::Bytes => {}
             Heard::Nothing => {
                 self.ack_due = self.env.now().plus(ACK_EVERY);
-                // A link that is cut shows when it is read. Nothing is acknowledged that the journal does not hold (H12).
+                // The next read detects a cut link. The ACK covers only committed bytes (H12).
                 let _cut = self.link.ack(self.acked).await;
             }
             Heard::Cut => {
@@ -135,7 +135,7 @@ impl Follower {
         last.is_some_and(|last| last.advance(self.spool.len()) <= self.sent)
     }
 
-    /// Hands the stream to the journal until all but a little of it is there, ending with a whole group; `told` hears how far it is.
+    /// Appends the stream until the journal has nearly caught up, and stops at the end of a transaction. Reports progress to `told`.
     pub(super) async fn bring(
         &mut self,
         appender: &mut Appender,
@@ -145,8 +145,8 @@ impl Follower {
         let mut last = None;
         loop {
             if last.is_none() && self.spool.len() <= NEAR_BYTES {
-                // Once it is near, what has come by now is the last, but for the rest of a group that has begun to go out: else a server
-                // that is written to all the time would never be level.
+                // Fix the goal now, or the journal would never catch up with a busy server. Only the rest of a partly sent transaction may
+                // follow it.
                 last = Some(self.sent);
             }
             while (!self.has_taken(last) || self.buffer.is_inside_group())

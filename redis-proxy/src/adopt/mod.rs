@@ -1,14 +1,15 @@
-//! Adoption: a server that served before there was a journal becomes the one that the journal is of, while it serves.
+//! Adoption copies a running server into a new journal, while the server keeps serving.
 //!
-//! Its dataset at one offset becomes the journal's first base, and its stream from there on follows. Two connections, so that neither holds
-//! the other up: one for the RDB alone ([`snapshot`]), one for the stream, which is kept on disk ([`spool`]) for as long as the base is on its
-//! way, and then handed to the journal ([`follow`]). Nobody is promised anything meanwhile: clients write to the server itself as before, and a
-//! proxy serves none of them until the journal holds all of it (H22).
+//! The dataset at one offset becomes the journal's first base, and the stream from that offset follows. Adoption uses two connections, so
+//! that neither delays the other. One carries only the RDB ([`snapshot`]). The other carries the stream, which waits on disk ([`spool`])
+//! during the transfer of the base and then goes to the journal ([`follow`]). Clients have no guarantee meanwhile: they write directly to
+//! the server, and a proxy serves no client until the journal holds all the data (H22).
 //!
-//! Whoever adopts holds the writer's epoch, renews its lease, and gives it back once the journal is level with the server. The next one to claim
-//! it is a proxy, which finds the server's replid as the lineage's last, as after a restart of its own. There is no session record before: so
-//! every proxy knows that the server has writes which are nowhere else, and leaves it and all others as they are if it can't go on with it. If
-//! none comes, the epoch is taken again, so that the journal never falls behind the server's backlog.
+//! The adopter holds the writer's epoch and renews its lease. It releases the lease once the journal has caught up. A proxy then acquires
+//! the next epoch and finds the server's replid at the end of the lineage, as it would after its own restart. The journal has no session
+//! record yet. So every proxy knows that the server has writes that exist nowhere else, and a proxy that can't continue with that server
+//! changes no server at all. If no proxy comes, the adopter acquires an epoch again, so that the journal never falls behind the server's
+//! backlog.
 
 mod follow;
 pub(crate) mod snapshot;
@@ -35,85 +36,85 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long the journal may take to answer.
+/// How long the journal may take to respond.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
-/// How long making the base the journal's may take: every node is asked.
+/// How long committing the base may take. The commit involves every node.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
-/// How long another holder's lease is waited for: one of a proxy that is gone, or of an adoption that was killed.
+/// How long to wait for another holder's lease to expire. That holder is a dead proxy or a killed adoption.
 const CLAIM_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a proxy has to claim the epoch that was given back, before it is taken again. A proxy that waits looks every 3 s.
+/// How long a proxy has to claim the released lease before the adopter takes it again. A waiting proxy checks every 3 s.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(10);
-/// How often it is looked whether one has.
+/// The time between two checks for a successor.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How often `redoubt status` is told.
+/// The time between two reports for `redoubt status`.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// What is to be adopted, and with what.
+/// The settings of one adoption.
 #[derive(Clone, Debug)]
 pub struct Adoption {
-    /// The way to the server.
+    /// The server's address and credentials.
     pub upstream: Upstream,
-    /// Where its RDB and what it writes meanwhile are kept.
+    /// The directory for the RDB and the spooled stream.
     pub dir: PathBuf,
-    /// How fast the base is given to the nodes at most, bytes a second.
+    /// The rate limit for uploading the base to the nodes.
     pub bytes_per_second_max: Option<NonZeroU64>,
 }
 
-/// Why a server was not adopted. It serves as before, whatever happened.
+/// Why a server was not adopted. The server keeps serving in every case.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
-    /// It does not answer, or not as it should.
+    /// The server does not reply, or its reply is unexpected.
     #[error("nothing is adopted: {0}")]
     Server(String),
-    /// It can't be adopted as it is.
+    /// The server can't be adopted in its current state.
     #[error("the server can't be adopted: {0}")]
     Unfit(String),
-    /// The journal holds something else.
+    /// The journal holds another history.
     #[error(
         "the journal holds another history already: a server can be adopted only by a journal that nobody has written to"
     )]
     Taken,
-    /// An adoption can't be gone on with.
+    /// An interrupted adoption can't be resumed.
     #[error(
         "the journal begins with the dataset of a server that was never served, and that is another one or was started anew since: \
          bootstrap the journal anew and adopt again; nothing in it was promised to anybody"
     )]
     Cut,
-    /// No quorum answers.
+    /// No quorum responds.
     #[error("the journal's tail can't be confirmed: {0}")]
     Journal(#[from] ClientError),
-    /// The journal refuses.
+    /// The journal refused a request.
     #[error("nothing is adopted: {0}")]
     Refused(#[from] WriterError),
-    /// Somebody else became the writer.
+    /// Another process became the writer.
     #[error("another writer came in between: {0}")]
     Fenced(String),
-    /// Its dataset did not come.
+    /// The server's dataset did not arrive.
     #[error("the server's dataset did not come: {0}")]
     Snapshot(String),
-    /// The nodes don't take it.
+    /// No majority of the nodes accepted the base.
     #[error(transparent)]
     NoMajority(#[from] NoMajority),
-    /// There is a file in the way, or no room.
+    /// A working file can't be written, for example because it exists or the disk is full.
     #[error("can't keep what the server sends: {0}")]
     Spool(io::Error),
-    /// The server's stream can't be had from where it was cut.
+    /// The stream can't be resumed where it was cut.
     #[error(
         "the server's stream was lost: {0}; bootstrap the journal anew and adopt again: nothing in it was promised to anybody"
     )]
     Lost(String),
 }
 
-/// Who serves now.
+/// The proxy that serves the adopted server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Adopted {
     /// The proxy's name.
     pub by: String,
-    /// The offset that it went on from.
+    /// The offset at which its session began.
     pub at: Offset,
 }
 
-/// How far it is; read by the task that tells `redoubt status`.
+/// The progress that the reporting task sends to `redoubt status`.
 #[derive(Clone, Copy, Debug)]
 struct Told {
     sent: Offset,
@@ -133,17 +134,17 @@ struct Adopter<'a> {
     progress: &'a (dyn Fn(String) + Send + Sync),
 }
 
-/// Has the journal begin with the server's dataset and follow its stream until a proxy serves it. Run again after it was cut short, it goes on.
+/// Makes the server's dataset the journal's first base, and follows its stream until a proxy serves it. Resumes an interrupted adoption.
 ///
 /// # Errors
-/// [`AdoptError`].
+/// When the server, the journal or the working directory prevents the adoption. [`AdoptError`] lists the cases.
 pub fn adopt<'a>(
     env: &'a Env,
     client: &'a Client,
     adoption: &'a Adoption,
     progress: &'a (dyn Fn(String) + Send + Sync),
 ) -> BoxFuture<'a, Result<Adopted, AdoptError>> {
-    // Boxed, so that it is compiled here and not by the program that adopts.
+    // The box makes this crate compile the future, and not the calling program.
     Box::pin(adopt_unboxed(env, client, adoption, progress))
 }
 
@@ -164,7 +165,7 @@ async fn adopt_unboxed(
     }
     let journal = client.describe(JOURNAL_DEADLINE).await?;
     let begun = match journal.writer.session {
-        // Whoever asks again after it was done hears that it is.
+        // Repeating a finished adoption succeeds.
         Some(session) if session.run_id == look.server.run_id => {
             return Ok(Adopted {
                 by: journal.writer.holder_name,
@@ -174,7 +175,7 @@ async fn adopt_unboxed(
         Some(_) => return Err(AdoptError::Taken),
         None => goes_on(&look, &journal.lineage, journal.position.tail)?,
     };
-    // Before anything is asked of its stream: from here on it can be gone on with after a cut.
+    // This precedes any request for the stream, so that a cut link can always be resumed.
     server.keep_backlog().await.map_err(|e| said(&e))?;
     let told = Told {
         sent: look.replication.offset,
@@ -193,7 +194,7 @@ async fn adopt_unboxed(
     };
     let _telling = adopter.tell_status();
     let (grant, keeper) = adopter.claim().await?;
-    // What was described before may be from before another adoption.
+    // The earlier description may predate another adoption.
     if grant.session.is_some() {
         return Err(AdoptError::Fenced(
             "and has served already; run this once more".to_owned(),
@@ -211,7 +212,7 @@ async fn adopt_unboxed(
     Ok(adopted)
 }
 
-/// Whether an adoption of this server is gone on with, rather than begun, where no proxy ever served.
+/// Whether this run resumes an adoption of the server (true) or begins one. The journal must have no session.
 fn goes_on(look: &Look, lineage: &Lineage, tail: Offset) -> Result<bool, AdoptError> {
     match lineage.last().replid == look.replication.replid {
         true => Ok(true),
@@ -237,7 +238,7 @@ impl Adopter<'_> {
         change(&mut self.told.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Becomes the writer, waiting for a lease that nobody renews any more.
+    /// Becomes the writer. Waits for an abandoned lease to expire first.
     async fn claim(&self) -> Result<(Grant, LeaseKeeper), AdoptError> {
         let name = format!("adopting {}", self.adoption.upstream);
         let until = self.env.now().plus(CLAIM_DEADLINE);
@@ -282,7 +283,7 @@ impl Adopter<'_> {
         Follower::attach(self.env, target, db, &self.file("stream")?).await
     }
 
-    /// The path of a working file, after removing the file that a killed adoption left there. Each journal has its own names, since
+    /// Returns the path of a working file, after removing any file that a killed adoption left there. Each journal has its own names, since
     /// adoptions may share a directory.
     fn file(&self, what: &str) -> Result<PathBuf, AdoptError> {
         let path = self
@@ -295,26 +296,27 @@ impl Adopter<'_> {
         }
     }
 
-    /// From a server and an empty journal to a journal that begins with the server's dataset.
+    /// Makes the server's dataset the first base of an empty journal, and spools the stream meanwhile.
     async fn begin(&self, server: &mut Server, grant: &Grant) -> Result<(Follower, Chain), AdoptError> {
         let said = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
         let info = &self.look.server;
         let ask = || Snapshot::ask(self.env, &self.adoption.upstream, info.run_id);
         let mut snapshot = ask().await?;
         if snapshot.at == Offset::ZERO {
-            // It never had a replica: only now does it count, and offset 0 is where nothing was written yet.
+            // The server never had a replica, so it only now begins to count its offset. In a journal, offset 0 means that nothing was
+            // written.
             server.stir().await.map_err(|e| said(&e))?;
             snapshot = ask().await?;
         }
         let (replid, at) = (snapshot.replid, snapshot.at);
-        // Attached before the RDB comes: from here on nothing that the server writes can be missed, however long that takes.
+        // Attach before the RDB arrives, so that no write is missed however long the transfer takes.
         let mut follower = self.attach(replid, at, Db::default()).await?;
         let base = follower.meanwhile(self.take(snapshot, grant)).await??;
         self.told(|told| told.has_base = true);
         Ok((follower, base.chain))
     }
 
-    /// Has the journal begin with what `snapshot` brings.
+    /// Receives the RDB of `snapshot` and commits it as the journal's first base.
     async fn take(&self, snapshot: Snapshot, grant: &Grant) -> Result<Base, AdoptError> {
         let (replid, at, captured) = (snapshot.replid, snapshot.at, self.env.wall());
         let path = self.file("rdb")?;
@@ -347,7 +349,7 @@ impl Adopter<'_> {
         Ok(base)
     }
 
-    /// Keeps the journal level with the server until a proxy goes on from there.
+    /// Keeps the journal up to date with the server until a proxy takes over.
     async fn hand_over(
         &self,
         mut follower: Follower,
@@ -379,7 +381,7 @@ impl Adopter<'_> {
             }
             (grant, keeper) = match follower.meanwhile(self.claim()).await? {
                 Ok(claimed) => claimed,
-                // It may have been a proxy, which came just then.
+                // A proxy may have taken the lease at that moment.
                 Err(e) => return self.served().await.ok_or(e),
             };
             chain = grant.position.tail_chain;
@@ -391,7 +393,7 @@ impl Adopter<'_> {
         }
     }
 
-    /// Waits for a proxy that serves, but not for ever.
+    /// Waits a limited time for a proxy to serve.
     async fn successor(&self) -> Option<Adopted> {
         let until = self.env.now().plus(SUCCESSOR_WAIT);
         while self.env.now() < until {
@@ -404,7 +406,7 @@ impl Adopter<'_> {
         None
     }
 
-    /// Who has served the server, if anybody has. There is no session before, and none but of this server.
+    /// Returns the proxy that has served, if any. The journal had no session before, so any session belongs to this server.
     async fn served(&self) -> Option<Adopted> {
         let journal = self.client.describe(JOURNAL_DEADLINE).await.ok()?;
         let session = journal.writer.session?;
@@ -414,7 +416,7 @@ impl Adopter<'_> {
         })
     }
 
-    /// Tells the nodes how far it is, until what is returned is dropped.
+    /// Reports the progress to the nodes until the returned task is dropped.
     fn tell_status(&self) -> Task<()> {
         let (env, client, told) = (self.env.clone(), self.client.clone(), self.told.clone());
         let (address, replid) = (

@@ -1,7 +1,6 @@
-//! The running server's dataset at one offset, on its way to a file.
+//! Downloads the running server's dataset at one offset into a file.
 //!
-//! Asked for over a connection on which the server sends nothing else: it keeps no stream for it meanwhile, however long it takes, so no
-//! limit of an output buffer cuts it off.
+//! The connection asks for the RDB only. The server therefore buffers no stream for it, and no output buffer limit can cut a long transfer.
 
 use super::AdoptError;
 use crate::upstream::{Control, OWN, Upstream};
@@ -18,21 +17,21 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How long the server may take until it names the offset: it waits for others that want the same, and for another child.
+/// How long the server may take to name the offset. It first waits for other replicas that want an RDB, and for a running child process.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(120);
-/// How long it may be silent within the RDB.
+/// The longest silence during the transfer of the RDB.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Read at once, bytes.
+/// The size of one read.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A connection whose RDB has been promised.
+/// A connection on which the server has announced an RDB.
 pub(crate) struct Snapshot {
     env: Env,
     conn: Box<dyn Conn>,
     input: BytesMut,
-    /// The history that it is of.
+    /// The dataset's replid.
     pub(super) replid: ReplId,
-    /// What it is as of.
+    /// The dataset's offset.
     pub(super) at: Offset,
 }
 
@@ -62,11 +61,11 @@ impl Snapshot {
             env: env.clone(),
             conn,
             input,
-            // A history that nobody has: whoever is asked for it gives its all.
+            // No server knows a random replid, so every server replies with a full sync.
             replid: ReplId::from_random(env.random_bytes()),
             at: Offset::ZERO,
         };
-        // What a Valkey writes depends on the version of who asks (H24).
+        // The RDB that Valkey writes depends on the version of the replica that asks (H24).
         let (major, minor, patch) = server.version;
         let version = (server.flavor == Flavor::Valkey).then(|| format!("{major}.{minor}.{patch}"));
         let asking = snapshot.shake_hands(version);
@@ -106,7 +105,7 @@ impl Snapshot {
         }
     }
 
-    /// Writes the RDB to a new file at `path`; `progress` hears how many bytes there are. Returns what it says, and its checksum.
+    /// Writes the RDB to a new file at `path`, and reports the byte count to `progress`. Returns the RDB's summary and checksum.
     pub(crate) async fn write_to(
         mut self,
         path: &Path,
@@ -134,7 +133,7 @@ impl Snapshot {
             self.input.advance(taken.used);
         }
         let (summary, checksum) = transfer.finish().map_err(failed)?;
-        // What the RDB says of itself, where it does.
+        // Check the replid and offset in the RDB, if it has them.
         let of = (
             summary.repl_id.unwrap_or(self.replid),
             summary.repl_offset.unwrap_or(self.at),

@@ -1,4 +1,4 @@
-//! What a running server writes while its dataset is on its way: kept on disk, so that the server need not keep it.
+//! Stores a running server's stream on disk during the transfer of its dataset, so that the server need not buffer it.
 
 use bytes::BytesMut;
 use redoubt_env::Env;
@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes in, the same bytes out. Its file grows to the most that ever waited.
+/// A queue of bytes in a file. The file never shrinks, and is reused whenever the queue is empty.
 pub(super) struct Spool {
     file: Arc<dyn File>,
     written: u64,
@@ -15,7 +15,7 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// An empty one in a new file at `path`.
+    /// Creates an empty spool in a new file at `path`.
     pub(super) fn create(env: &Env, path: &Path) -> io::Result<Self> {
         let file = env.files().open(path, Mode::CreateNew)?;
         Ok(Spool {
@@ -25,12 +25,12 @@ impl Spool {
         })
     }
 
-    /// Bytes that wait.
+    /// Returns the number of queued bytes.
     pub(super) fn len(&self) -> u64 {
         self.written - self.read
     }
 
-    /// Adds bytes at the end. Into the page cache: nothing here has to outlive the process.
+    /// Appends `bytes`. It does not sync, because the spool need not outlive the process.
     pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.len() == 0 {
             (self.written, self.read) = (0, 0);
@@ -40,7 +40,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Moves the first bytes, `most` of them at the most, behind those of `into`.
+    /// Moves up to `most` bytes from the front of the queue to the end of `into`.
     pub(super) fn pull(&mut self, into: &mut BytesMut, most: usize) -> io::Result<()> {
         let (held, wanted) = (into.len(), self.len().min(most as u64) as usize);
         into.resize(held + wanted, 0);

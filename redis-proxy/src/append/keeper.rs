@@ -1,8 +1,7 @@
-//! Keeps a lease renewed, from the grant to the end of the session.
+//! Renews a lease from the grant to the end of the session.
 //!
-//! Promises that a fence is told as soon as the journal says so, and only then: as long as it merely can't be
-//! reached, renewals are tried again, for a lapsed lease may still be renewed (H14). Knows nothing of how an
-//! epoch comes to serve: it renews all through the takeover's steps.
+//! The keeper reports that the epoch is fenced as soon as the journal says so, and only then. It keeps retrying while the journal is
+//! unreachable, because a lapsed lease can still be renewed (H14). It knows nothing of the takeover's steps, and renews throughout them.
 
 use super::lease::{Lease, LeaseTerms};
 use crate::session::{EndReason, Session};
@@ -14,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long to wait before a renewal that failed is tried again.
+/// The pause before a failed renewal is retried.
 const RENEW_AGAIN: Duration = Duration::from_millis(100);
 
 /// Renews the lease of one epoch until it is dropped, or the epoch is fenced.
@@ -27,12 +26,12 @@ struct Shared {
     terms: LeaseTerms,
     lease: watch::Sender<Lease>,
     fenced: watch::Sender<Option<String>>,
-    /// The session that the epoch came to serve.
+    /// The epoch's session, once it has begun.
     session: OnceLock<Arc<Session>>,
 }
 
 impl LeaseKeeper {
-    /// Keeps the lease of `epoch`, whose grant was asked for at `sent_at`.
+    /// Starts renewing the lease of `epoch`. `sent_at` is when the request for the grant was sent.
     pub fn start(
         env: &Env,
         client: Client,
@@ -51,27 +50,27 @@ impl LeaseKeeper {
         LeaseKeeper { shared, _task: task }
     }
 
-    /// What the lease is counted with.
+    /// Returns the lease's timing parameters.
     pub fn terms(&self) -> LeaseTerms {
         self.shared.terms
     }
 
-    /// Until when (exclusive) the lease is certainly valid.
+    /// Returns the time (exclusive) until which the lease is certainly valid.
     pub fn until(&self) -> BootTime {
         self.shared.lease.borrow().until()
     }
 
-    /// Follows the lease.
+    /// Subscribes to changes of the lease.
     pub(crate) fn lease(&self) -> watch::Receiver<Lease> {
         self.shared.lease.subscribe()
     }
 
-    /// An append that was newly committed has renewed the lease; it was sent at `sent_at`.
+    /// Records the renewal by a newly committed append that was sent at `sent_at`.
     pub fn renewed(&self, sent_at: BootTime) {
         self.shared.lease.send_modify(|lease| lease.renewed(sent_at));
     }
 
-    /// From now on `session` is told of renewals and ended by a fence.
+    /// Reports all further renewals to `session`, and ends it when the epoch is fenced.
     pub fn bind(&self, session: &Arc<Session>) {
         let _ = self.shared.session.set(Arc::clone(session));
         if let Some(why) = &*self.shared.fenced.borrow() {
@@ -91,17 +90,17 @@ impl LeaseKeeper {
 }
 
 async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: Arc<Shared>) {
-    // How long a node is waited for before the next one is asked: so that one which vanished does not cost the lease, and longer where
-    // renewals have turned out to take long.
+    // How long to wait for one node before asking the next. It starts short, so that a dead node does not cost the lease, and grows if
+    // renewals are slow.
     let shortest = shared.terms.duration / 3;
     let mut patience = shortest;
-    // The first at once. It is an entry of the journal, and with it all nodes hear that those before it are committed: this cell's server is fed
-    // the last bytes of the epoch before without waiting for a heartbeat.
+    // The first renewal is sent at once. It is a journal entry, so it shows all nodes that the earlier entries are committed. This cell's
+    // server then gets the last bytes of the previous epoch without waiting for a heartbeat.
     let mut is_first = true;
     loop {
         let due = shared.lease.borrow().renewal_due();
         if !std::mem::take(&mut is_first) && env.now() < due {
-            // Appends may have put it off meanwhile.
+            // Appends may postpone the renewal during the sleep.
             env.sleep_until(due).await;
             continue;
         }
@@ -109,7 +108,7 @@ async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: 
             env.sleep(RENEW_AGAIN).await;
         }
         let renewed = client.renew_within(epoch, holder, patience, RPC_DEADLINE).await;
-        // A deleted journal ends the epoch as a fence does.
+        // A deleted journal counts as being fenced.
         let renewed = renewed.map_err(|error| match error {
             WriterError::Refused { reason, .. } => client.why_gone(reason).map_or(error, WriterError::Fenced),
             error => error,

@@ -1,11 +1,11 @@
-//! Tells clients that wait for news when the lease is about to lapse (H30).
+//! Announces a lapse of the lease to clients that only wait for messages (H30).
 //!
-//! A held reply protects only a client that asks. A caching client, a subscriber and a blocked client ask nothing, and would not
+//! A held reply protects only a client that sends a command. A caching client, a subscriber and a blocked client send none, and would not
 //! notice that another cell acknowledges writes.
 //!
 //! The lease also lapses at each election, and the proxy then renews it without a takeover. A cache must be dropped all the same.
-//! Subscribers and blocked clients stay while a majority of the nodes still names this epoch, since the proxy then learns of a
-//! takeover from them.
+//! Subscribers and blocked clients stay while a majority of the nodes still names this epoch, since the proxy then learns of a takeover
+//! from those nodes.
 
 use super::lease::Lease;
 use crate::session::Session;
@@ -32,7 +32,7 @@ pub(crate) struct LapseWatch {
     pub(crate) client: Client,
     pub(crate) endpoints: Vec<String>,
     pub(crate) lease: watch::Receiver<Lease>,
-    /// How long the nodes may take to answer, and how often a lapse is announced again.
+    /// How long the nodes may take to respond, and how often a lapse is announced again.
     pub(crate) period: Duration,
 }
 
@@ -55,7 +55,7 @@ impl LapseWatch {
             if matches!(is_named, Ok(true)) {
                 named_at = Some(now);
             }
-            // A late renewal can leave the nodes too little time. Their previous answer counts then.
+            // A late renewal can leave the nodes too little time. Their previous response counts then.
             let is_cut_off = named_at.is_none_or(|at| now.since(at) >= self.period);
             if now >= until() {
                 session.lapse.send_modify(|lapse| {

@@ -1,21 +1,20 @@
-//! The holder's side of the lease.
+//! Computes, for the holder, until when the lease is certainly valid and when to renew it.
 //!
-//! Decides until when the lease is certainly valid and when to renew it. Promises never to believe longer
-//! than the journal does: time counts from when a request was *sent*, the journal counts from when it was
-//! *applied*, which is later, and a margin covers clocks that run at different rates. A lapsed lease is not a
-//! lost one: only the journal says "fenced". Knows no clock and no journal.
+//! The holder never trusts the lease for longer than the journal does. It counts from when a request was *sent*, and the journal counts
+//! from when it was *applied*, which is later. A margin covers clocks that run at different rates. A lapsed lease is not lost: only the
+//! journal can fence an epoch. This module knows no clock and no journal.
 
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// What a lease is counted with.
+/// The timing parameters of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTerms {
-    /// How long it lasts, as the journal counts.
+    /// The lease's length, as the journal counts it.
     pub duration: Duration,
-    /// What the holder takes off.
+    /// The safety margin that the holder subtracts.
     pub margin: Duration,
-    /// How long after the last renewal the next one is sent.
+    /// The time from one renewal to the next.
     pub renew_every: Duration,
 }
 
@@ -23,12 +22,12 @@ pub struct LeaseTerms {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     terms: LeaseTerms,
-    /// When the newest request that is known to have renewed it was sent.
+    /// The send time of the newest request that is known to have renewed the lease.
     renewed_at: BootTime,
 }
 
 impl Lease {
-    /// The lease of a grant that was asked for at `sent_at`: a grant is a renewal.
+    /// Returns the lease of a grant whose request was sent at `sent_at`. A grant counts as a renewal.
     pub fn granted(terms: LeaseTerms, sent_at: BootTime) -> Self {
         Lease {
             terms,
@@ -36,20 +35,19 @@ impl Lease {
         }
     }
 
-    /// A renewal, or an append that was newly committed, sent at `sent_at` has succeeded. Answers come in any
-    /// order; an older one changes nothing. A retry that was answered "duplicate" is no renewal and MUST NOT
-    /// be reported here.
+    /// Records a successful renewal, or a newly committed append, that was sent at `sent_at`. Responses may come in any order, and an older
+    /// one changes nothing. A retry with the response "duplicate" renews nothing and MUST NOT be reported here.
     pub fn renewed(&mut self, sent_at: BootTime) {
         self.renewed_at = self.renewed_at.max(sent_at);
     }
 
-    /// Until when (exclusive) the lease is certainly valid.
+    /// Returns the time (exclusive) until which the lease is certainly valid.
     pub fn until(&self) -> BootTime {
         self.renewed_at
             .plus(self.terms.duration.saturating_sub(self.terms.margin))
     }
 
-    /// When the next renewal is due.
+    /// Returns when the next renewal is due.
     pub fn renewal_due(&self) -> BootTime {
         self.renewed_at.plus(self.terms.renew_every)
     }
@@ -90,8 +88,7 @@ mod tests {
         fn the_holder_never_believes_longer_than_the_journal(
             rounds in prop::collection::vec((0u64..2000, 0u64..5000, any::<bool>()), 1..20),
         ) {
-            // Each request is sent, applied `delay` later, and perhaps answered; the journal counts from the
-            // last one that it applied.
+            // Each request is sent, applied `delay` later, and perhaps answered. The journal counts from the last request that it applied.
             let (mut sent, mut applied) = (1000, 1000);
             let mut lease = Lease::granted(TERMS, at(sent));
             for (pause, delay, answered) in rounds {

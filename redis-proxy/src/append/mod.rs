@@ -1,9 +1,9 @@
-//! Append: handing captured entries to the journal, and passing on what its answers prove.
+//! Appends captured entries to the journal, and applies its responses to the session.
 //!
-//! Decides what an answer means for the session: what is committed, that the lease was renewed (by new
-//! commits, never by a retry's success), or that the session is over. Order and exactly-once are the
-//! [`Appender`]'s. Knows no socket of the server's. Beside it, [`lease`] counts the lease, [`keeper`] renews it, and
-//! [`rounds`] asks a quorum where the lease is not believed.
+//! A response commits bytes or ends the session. A new commit also renews the lease, but a duplicate does not. The [`Appender`] guarantees
+//! order and exactly-once delivery. This module knows no connection to the server.
+//!
+//! [`lease`] computes the lease's validity and [`keeper`] renews it. [`rounds`] asks a quorum when the session does not trust its lease.
 
 pub mod keeper;
 pub(crate) mod lapse;
@@ -26,7 +26,7 @@ pub struct Append {
 }
 
 impl Append {
-    /// The appends of `session`, whose lease `keeper` keeps.
+    /// Creates the appends of `session`, whose lease `keeper` renews.
     pub fn new(appender: Appender, session: Arc<Session>, keeper: LeaseKeeper) -> Self {
         Append {
             appender,
@@ -35,7 +35,7 @@ impl Append {
         }
     }
 
-    /// Sends what is to go out of `buffer`, as far as there is room.
+    /// Sends the entries that are ready in `buffer`, while the appender has space.
     pub fn push_from(&mut self, buffer: &mut DoubleBuffer) {
         while self.appender.has_room()
             && let Some(cut) = buffer.next_cut()
@@ -44,16 +44,15 @@ impl Append {
         }
     }
 
-    /// Waits for answers and passes them on. Returns the end of what is committed. Cancel-safe; waits for ever
-    /// while nothing is unanswered.
+    /// Waits for responses and applies them. Returns the committed end. Cancel-safe. It waits for ever if no append is in flight.
     ///
     /// # Errors
-    /// Why the session is over.
+    /// When the epoch is fenced or the journal refuses an append. The session is then over.
     pub async fn next(&mut self) -> Result<Offset, EndReason> {
         let mut answer = self.appender.next().await;
         loop {
             let end = self.answered(answer)?;
-            // All that are there already count as one: the server is told once.
+            // Take all responses that have arrived, so that the server gets only one ACK.
             match self.appender.next().now_or_never() {
                 Some(next) => answer = next,
                 None => return Ok(end),

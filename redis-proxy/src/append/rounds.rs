@@ -1,7 +1,8 @@
-//! Rounds: whenever replies wait to know whether they are of the present, a quorum is asked.
+//! Asks a quorum to confirm the writer whenever held replies need that confirmation.
 //!
-//! For sessions that don't believe their lease (`--reads quorum`). One question is on its way at a time, and the next one covers
-//! all that came to wait meanwhile: so there are no more of them than round trips, however many clients read. Knows no reply.
+//! Sessions that don't trust their lease (`--reads quorum`) use these rounds. One round is in flight at a time, and the next covers all
+//! replies that began to wait meanwhile. So there is at most one round per round trip, however many clients read. This module never sees a
+//! reply.
 
 use crate::session::{EndReason, Session};
 use redoubt_client::{Client, WriterError};
@@ -11,12 +12,12 @@ use redoubt_types::limits::RPC_DEADLINE;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long to wait before a question that nobody answered is asked again.
+/// The pause before a failed round is retried.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Asks as long as the session lasts, and ends it when another writer has come.
+/// Runs rounds while the session lasts, and ends the session when there is another writer.
 pub async fn run(session: Arc<Session>, env: Env, client: Client, holder: HolderId) {
-    // Without rounds nothing is ever released: the session must not outlive this task, however that ends.
+    // Without rounds no reply is ever released. So the session must end with this task, however the task ends.
     let _end = session.end_with_guard("nobody asks the journal any more whether it still writes");
     tokio::select! {
         biased;
@@ -25,7 +26,7 @@ pub async fn run(session: Arc<Session>, env: Env, client: Client, holder: Holder
     }
 }
 
-/// Asks round after round; returns why the epoch is not the writer's any more.
+/// Runs rounds until the epoch is fenced, and returns the reason.
 async fn ask(session: &Session, env: &Env, client: &Client, holder: HolderId) -> String {
     loop {
         session.hold.wants_round().await;

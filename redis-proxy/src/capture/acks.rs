@@ -1,40 +1,40 @@
-//! Whether the master is told once more what is committed (H12).
+//! Decides whether to repeat the last ACK to the master (H12).
 //!
-//! A master with `min-replicas-to-write` refuses writes when it has not heard of enough replicas for S seconds
-//! (`min-replicas-max-lag`). It counts when they were heard, not what they said: an ACK of an old offset, repeated
-//! each second, would keep writes allowed while nothing becomes durable, which is what the setting is there to
-//! prevent. So there, nothing is repeated once bytes have waited for S seconds without any being committed. Any
-//! other master hears every second, or it would drop the capture. Knows no clock and no link.
+//! A master with `min-replicas-to-write` refuses writes when too few replicas have sent an ACK in the last S seconds
+//! (`min-replicas-max-lag`). It checks the time of an ACK and ignores its offset. Repeating an old offset each second would therefore allow
+//! writes while nothing becomes durable, and the setting exists to prevent that. So such a master gets no repeated ACK once bytes have
+//! waited for S seconds without a commit. Any other master gets an ACK every second, or it would drop the capture link. This module knows
+//! no clock and no link.
 
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// What decides.
+/// The state that decides whether to repeat an ACK.
 #[derive(Debug, Default)]
 pub struct Acks {
-    /// S, if the master refuses writes by it.
+    /// S, if the master has `min-replicas-to-write` set.
     patience: Option<Duration>,
-    /// Since when bytes have waited without any of them being committed.
+    /// The time since which bytes have waited without a commit.
     waiting_since: Option<BootTime>,
 }
 
 impl Acks {
-    /// The master at the end of the link was asked how long it goes on without hearing of a replica.
+    /// Records, for a new link, how long the master accepts writes without an ACK.
     pub fn attached(&mut self, patience: Option<Duration>) {
         self.patience = patience;
     }
 
-    /// Bytes were captured at `now`.
+    /// Records that bytes were captured at `now`.
     pub fn captured(&mut self, now: BootTime) {
         self.waiting_since.get_or_insert(now);
     }
 
-    /// Bytes were committed at `now`: `all` that were captured, or not.
+    /// Records a commit at `now`. `all` says whether it covers all captured bytes.
     pub fn committed(&mut self, all: bool, now: BootTime) {
         self.waiting_since = (!all).then_some(now);
     }
 
-    /// Whether the master is to hear at `now` of what it has heard already.
+    /// Whether to repeat the last ACK at `now`.
     pub fn repeat(&self, now: BootTime) -> bool {
         match (self.patience, self.waiting_since) {
             (Some(patience), Some(since)) => now.since(since) < patience,

@@ -1,11 +1,11 @@
-//! The double buffer between capture and append.
+//! Cuts captured bytes into entries and decides when they are appended.
 //!
-//! Decides how captured bytes are cut into entries and when they go out. One of two equal buffers fills while
-//! the other is in flight; they change places when everything in flight is committed, so the slower the
-//! journal, the more goes out at once: a group commit that sizes itself. Promises that every entry is *whole
-//! groups* or *a fragment of exactly one group* that is larger than an entry may be (H3), that entries in
-//! order are the captured bytes, and that what is captured and not committed is bounded. Knows no socket, no
-//! journal and no clock.
+//! One of two equal buffers fills while the other is in flight. They swap when everything in flight is committed. So a slower journal gets
+//! larger batches: this is a group commit that sizes itself.
+//!
+//! Every entry is either *whole transactions*, or *a fragment of exactly one transaction* that is too large for an entry (H3). The entries,
+//! in order, equal the captured bytes. The amount of captured but uncommitted bytes is bounded. This module knows no socket, journal or
+//! clock.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_env::planted;
@@ -13,45 +13,45 @@ use redoubt_resp::stream::{StreamError, StreamScanner};
 use redoubt_types::{Db, Offset, WallTime};
 use std::collections::VecDeque;
 
-/// Room that is made for one read, bytes: what a socket's buffer holds of a busy master.
+/// The space to reserve for a read. It matches what a socket buffers from a busy master.
 const READ_BYTES: usize = 64 * 1024;
-/// Room below which more is made, bytes: small reads share one allocation until then.
+/// More space is reserved once less than this is free. Until then, small reads share one allocation.
 const READ_BYTES_MIN: usize = 16 * 1024;
 
-/// What bounds a buffer, bytes.
+/// A buffer's limits, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Payload of one entry at most.
+    /// The largest payload of an entry.
     pub entry_max: usize,
-    /// Captured and not committed at which clients are to be held back; twice that stops capture itself.
+    /// The amount of uncommitted bytes at which clients are held back. Capture itself stops at twice this amount.
     pub uncommitted_max: u64,
 }
 
 /// One entry's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// Whole groups, or a fragment of one.
+    /// Whole transactions, or a fragment of one.
     pub payload: Bytes,
     /// When its last byte was captured.
     pub captured: WallTime,
 }
 
-/// Bytes captured and not committed, on their way out.
+/// The bytes that are captured and not yet committed.
 #[derive(Debug)]
 pub struct DoubleBuffer {
     bounds: Bounds,
     scanner: StreamScanner,
-    /// Captured and not cut: whole groups first, then part of one.
+    /// The bytes that are not yet cut: whole transactions, then part of one.
     open: BytesMut,
     /// How much of `open` the scanner has seen.
     scanned: usize,
-    /// End, in `open`, of its last whole group; 0 when it holds none.
+    /// The end of the last whole transaction in `open`, or 0 if it has none.
     whole: usize,
-    /// `open` begins inside a group whose beginning went out as a fragment.
+    /// Whether `open` begins inside a transaction whose start was cut off as a fragment.
     inside_group: bool,
     /// The buffer that fills.
     filling: VecDeque<Cut>,
-    /// What is left to hand out of the buffer in flight.
+    /// The entries of the buffer in flight that are not yet handed out.
     in_flight: VecDeque<Cut>,
     /// Where the buffer in flight ends.
     in_flight_end: Offset,
@@ -60,12 +60,12 @@ pub struct DoubleBuffer {
     captured: Offset,
     captured_at: WallTime,
     committed: Offset,
-    /// Kept between calls for its allocation.
+    /// Scratch space, kept between calls to reuse its allocation.
     group_ends: Vec<usize>,
 }
 
 impl DoubleBuffer {
-    /// An empty buffer at `start`, a group boundary where `db` is selected.
+    /// Creates an empty buffer at `start`, a transaction boundary where `db` is selected.
     pub fn new(start: Offset, db: Db, bounds: Bounds) -> Self {
         DoubleBuffer {
             bounds,
@@ -85,7 +85,7 @@ impl DoubleBuffer {
         }
     }
 
-    /// Where to append what is captured; [`DoubleBuffer::filled`] must follow.
+    /// Returns the buffer to append captured bytes to. The caller must call [`DoubleBuffer::filled`] afterwards.
     pub fn space(&mut self) -> &mut BytesMut {
         if self.open.capacity() - self.open.len() < READ_BYTES_MIN {
             self.open.reserve(READ_BYTES);
@@ -93,12 +93,12 @@ impl DoubleBuffer {
         &mut self.open
     }
 
-    /// Takes note of what was appended to [`DoubleBuffer::space`], at `now`. Each group that ends with it is told to `group`,
-    /// with its end and its bytes, `None` for one whose beginning has gone out already.
+    /// Scans the bytes that were appended to [`DoubleBuffer::space`] at `now`. Calls `group` with the bytes and the end of each transaction
+    /// that they complete. The bytes are `None` if the transaction's start was already cut off as a fragment.
     ///
     /// # Errors
-    /// When the bytes can't be a replication stream. Whole groups before the error stay and may go out, the
-    /// rest is dropped, and nothing can be captured any more.
+    /// When the bytes are not a replication stream. Whole transactions before the error stay and can be appended. The rest is dropped, and
+    /// capture can't continue.
     pub fn filled(
         &mut self,
         now: WallTime,
@@ -132,12 +132,12 @@ impl DoubleBuffer {
         Ok(())
     }
 
-    /// A group ends at `end` in `open`. Returns how many bytes were cut off the front.
+    /// Handles a transaction that ends at `end` in `open`. Returns how many bytes were cut off the front.
     fn group_ended(&mut self, end: usize) -> usize {
         let mut left = end;
         if !self.inside_group && left > self.bounds.entry_max && self.whole > 0 {
-            // The groups before it fill an entry of their own: one that held whole groups and a part of
-            // another could neither be admitted nor be discarded as one.
+            // The earlier transactions get their own entry. The journal could neither admit nor discard, as a unit, an entry with whole
+            // transactions and part of another.
             left -= self.cut(self.whole);
         }
         if !self.inside_group && left <= self.bounds.entry_max {
@@ -147,13 +147,13 @@ impl DoubleBuffer {
         while left > self.bounds.entry_max {
             left -= self.cut(self.bounds.entry_max);
         }
-        // The last fragment ends where its group does.
+        // The last fragment ends with its transaction.
         self.cut(left);
         self.inside_group = false;
         end
     }
 
-    /// Cuts fragments off a group that is not complete and too large already.
+    /// Cuts fragments off an incomplete transaction that is already too large for one entry.
     fn cut_fragments(&mut self) {
         if !self.inside_group && self.open.len() - self.whole >= self.bounds.entry_max {
             self.cut(self.whole);
@@ -179,7 +179,7 @@ impl DoubleBuffer {
         len
     }
 
-    /// The next entry to go out, if it is time for one.
+    /// Returns the next entry to append, if one is due.
     pub fn next_cut(&mut self) -> Option<Cut> {
         if self.in_flight.is_empty() && self.committed >= self.in_flight_end {
             if self.whole == 0 && self.filling.is_empty() {
@@ -196,10 +196,10 @@ impl DoubleBuffer {
         self.in_flight.pop_front()
     }
 
-    /// The journal has committed everything up to `end`.
+    /// Records that the journal has committed everything up to `end`.
     ///
     /// # Panics
-    /// When `end` lies beyond what was captured, which only a bug can cause.
+    /// When `end` lies beyond the captured bytes, which only a bug can cause.
     pub fn committed_to(&mut self, end: Offset) {
         assert!(
             end <= self.captured,
@@ -209,28 +209,28 @@ impl DoubleBuffer {
         self.committed = self.committed.max(end);
     }
 
-    /// End of what was captured.
+    /// Returns the end of the captured bytes.
     pub fn captured(&self) -> Offset {
         self.captured
     }
 
-    /// End of what is committed.
+    /// Returns the end of the committed bytes.
     pub fn committed(&self) -> Offset {
         self.committed
     }
 
-    /// Whether all whole groups captured are committed: nothing is left to wait for.
+    /// Whether all whole transactions that were captured are committed.
     pub fn is_drained(&self) -> bool {
         self.whole == 0 && self.committed >= self.cut_end
     }
 
-    /// Whether part of a group has gone out whose end has not come: nothing but its rest can follow.
+    /// Whether a fragment was cut off a transaction that is still incomplete. Only the rest of that transaction can follow.
     pub fn is_inside_group(&self) -> bool {
         self.inside_group
     }
 
-    /// Whether capture may read on: its own bound is twice the clients', since what they were allowed to
-    /// send before the backpressure has effects that are still to come.
+    /// Whether capture may read more. Its limit is twice that of the clients, because commands that were sent before the backpressure still
+    /// produce effects.
     pub fn may_read(&self) -> bool {
         self.uncommitted() < 2 * self.bounds.uncommitted_max
     }
@@ -257,7 +257,7 @@ mod tests {
         out.to_vec()
     }
 
-    /// What is told of the groups that end with `bytes`.
+    /// Captures `bytes`, and returns the transactions that the buffer reports.
     fn push(buffer: &mut DoubleBuffer, bytes: &[u8]) -> Vec<(Option<Vec<u8>>, Offset)> {
         let mut told = Vec::new();
         buffer.space().extend_from_slice(bytes);
@@ -368,7 +368,7 @@ mod tests {
         prop_oneof![3 => Just(command(&[b"PING"])), 3 => set, 1 => multi]
     }
 
-    /// Whether `payload`, which follows what `scanner` has seen, is whole groups or a fragment of one.
+    /// Whether `payload`, which follows the bytes that `scanner` has seen, is whole transactions or a fragment of one.
     fn well_cut(scanner: &mut StreamScanner, payload: &[u8]) -> bool {
         let began_inside = !scanner.at_boundary();
         let mut ends = Vec::new();

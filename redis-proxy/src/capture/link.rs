@@ -1,9 +1,7 @@
-//! The capture link: one connection to the master, as its replica.
+//! Opens the capture link, on which the proxy acts as the master's replica.
 //!
-//! Decides whether the server at the other end is the one that is meant, and takes nothing but `+CONTINUE` for
-//! an answer. Promises that the very connection was proved by run_id and role before PSYNC was sent (H9), and
-//! that a full sync is never taken: it would be a new beginning, not a continuation. Knows no session, no
-//! journal and no buffer.
+//! Before it sends PSYNC, it checks the server's run_id and role on that same connection (H9). It accepts only `+CONTINUE`, because a full
+//! sync would begin a new history. This module knows no session, journal or buffer.
 
 use crate::client::peers::{OwnConnection, Purpose};
 use crate::upstream::{Control, OWN, Upstream};
@@ -18,42 +16,42 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How long connecting and the whole handshake may take. A master that forks stands still for a while.
+/// How long connecting and the handshake may take. A master pauses for a while when it forks.
 const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a few bytes may take to be taken by the socket.
+/// How long the socket may take to accept a few bytes.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Which server is meant, and from where its stream is wanted.
+/// The server to capture, and the position in its stream.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// The way to it.
+    /// The server's address and credentials.
     pub upstream: Upstream,
-    /// The process that it must be.
+    /// The process that must answer.
     pub run_id: RunId,
-    /// The replid to ask under.
+    /// The replid to send in PSYNC.
     pub under: ReplId,
-    /// Everything behind this offset is asked for.
+    /// The offset from which the stream is requested.
     pub from: Offset,
-    /// What the server shows as the capture's port.
+    /// The port that the server shows for the capture link.
     pub listening_port: u16,
 }
 
-/// Why there is no link.
+/// Why attaching failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AttachError {
-    /// No connection, or one that was cut: try again, but not for ever.
+    /// The connection failed or was cut. Retry for a limited time.
     #[error("the server can't be reached: {0}")]
     Unreachable(String),
-    /// Nobody listens there: the process is gone, or is about to be another one.
+    /// Nothing listens at the address. The process is dead or restarting.
     #[error("nobody listens at the server's address: {0}")]
     Gone(String),
-    /// Loading, or busy with a script, which may take any time (H11): try again.
+    /// The server is loading or busy with a script, which may take any time (H11). Retry.
     #[error("the server can't be captured now: {0}")]
     NotNow(String),
-    /// It is another process, or no master.
+    /// The server is another process, or is not a master.
     #[error("the server is not the one that is meant: {0}")]
     Other(String),
-    /// It can't continue from there.
+    /// The server can't continue its stream from the offset.
     #[error("the server does not continue: {0}")]
     NotContinued(String),
 }
@@ -62,8 +60,8 @@ fn unreachable(e: impl ToString) -> AttachError {
     AttachError::Unreachable(e.to_string())
 }
 
-/// What is asked before anything else is said: who it is, whether and how soon it refuses writes when it hears
-/// of no replica, and whom it takes this for.
+/// The first commands on the link. They ask for the server's identity, whether and when it refuses writes without replicas, and how it sees
+/// this connection.
 const QUESTIONS: [&[&[u8]]; 4] = [
     &[b"INFO", b"default", OWN],
     &[b"CONFIG", b"GET", b"min-replicas-to-write"],
@@ -71,18 +69,18 @@ const QUESTIONS: [&[&[u8]]; 4] = [
     &[b"CLIENT", b"INFO"],
 ];
 
-/// What the server said of itself and of the connection, beside who it is.
+/// The server's replies to the first commands, apart from its identity.
 struct Told {
     patience: Option<Duration>,
     own: Option<OwnConnection>,
 }
 
-/// Connects, and asks who is at the other end of this very connection.
+/// Connects, and checks the server's identity on that same connection.
 async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachError> {
     let mut control = Control::connect(env, &target.upstream, ATTACH_DEADLINE)
         .await
         .map_err(|e| match e.kind() {
-            // The latter of a unix socket.
+            // A missing unix socket gives `NotFound`.
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => AttachError::Gone(e.to_string()),
             _ => unreachable(e),
         })?;
@@ -91,8 +89,8 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
         .await
         .map_err(unreachable)?;
     if let Some(error) = answers.iter().find_map(Value::as_error) {
-        // Only a server that is busy or loading may take any time; one that won't answer us for another reason
-        // would otherwise keep every client waiting for ever.
+        // Only a busy or loading server may take unlimited time. A server that refuses for another reason would otherwise keep every client
+        // waiting for ever.
         let passes = ["BUSY", "LOADING"].iter().any(|word| error.starts_with(word));
         let error = error.to_owned();
         return Err(if passes {
@@ -118,7 +116,7 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
         setting(1, "min-replicas-to-write"),
         setting(2, "min-replicas-max-lag"),
     );
-    // Either being 0 turns it off.
+    // A 0 in either setting turns the check off.
     let seconds = lag.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
     let patience = seconds.filter(|_| wanted > Some(0)).map(Duration::from_secs);
     let purpose = Purpose::Captures(target.listening_port);
@@ -126,11 +124,11 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
     Ok((control, Told { patience, own }))
 }
 
-/// Has the master keep for its replicas whatever they have not taken yet.
+/// Removes the master's output buffer limit for replicas.
 ///
-/// By default it cuts one off that is more than 256 MB behind, which a single value or script may cause, whoever reads how fast:
-/// capture would then be lost, and with it the session. What is kept is bounded all the same, since clients are held back
-/// ([`pressure`](crate::pressure)). Limits of other classes of clients stay as they are.
+/// By default a master disconnects a replica that is more than 256 MB behind. A single value or script can cause that, however fast the
+/// replica reads, and the session would end with its capture. The buffer stays bounded, because clients are held back
+/// ([`pressure`](crate::pressure)). The limits of other client classes don't change.
 async fn make_room(control: &mut Control) -> io::Result<()> {
     const NAME: &[u8] = b"client-output-buffer-limit";
     if planted::on("replicas_output_is_limited") {
@@ -157,7 +155,7 @@ async fn make_room(control: &mut Control) -> io::Result<()> {
     Ok(())
 }
 
-/// By the setting's value: `normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60`.
+/// Whether `limits` leaves replicas unlimited. It looks like `normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60`.
 fn replicas_are_unlimited(limits: &str) -> bool {
     let words: Vec<&str> = limits.split_whitespace().collect();
     let mut classes = words.chunks_exact(4);
@@ -168,7 +166,7 @@ fn replicas_are_unlimited(limits: &str) -> bool {
 pub struct Link {
     env: Env,
     conn: Box<dyn Conn>,
-    /// Bytes of the stream that came along with the handshake's answer.
+    /// Stream bytes that arrived with the handshake's reply.
     early: BytesMut,
     told: Told,
 }
@@ -177,7 +175,7 @@ impl Link {
     /// Connects and asks for the stream. Returns the link and the replid that the master writes under.
     ///
     /// # Errors
-    /// See [`AttachError`].
+    /// When the server is unreachable, is not the expected master, or can't continue the stream. See [`AttachError`].
     pub async fn attach(env: &Env, target: &Target) -> Result<(Link, ReplId), AttachError> {
         let attaching = async {
             let (mut control, told) = prove(env, target).await?;
@@ -197,13 +195,13 @@ impl Link {
             .map_err(unreachable)?
     }
 
-    /// How long the master goes on taking writes without hearing of a replica; `None` if it does not care. As it was
-    /// when the link was made: clients can't change it.
+    /// Returns how long the master accepts writes without an ACK, or `None` if it has no limit. The value is read once per link, since
+    /// clients can't change it.
     pub fn patience(&self) -> Option<Duration> {
         self.told.patience
     }
 
-    /// The connection, as the server sees it.
+    /// Returns the connection as the server sees it.
     pub(super) fn own(&self) -> Option<OwnConnection> {
         self.told.own.clone()
     }
@@ -248,11 +246,11 @@ impl Link {
         }
     }
 
-    /// Appends what the master sent to `into`, as much as fits its spare capacity. Returns the number of
-    /// bytes, 0 when the link is cut. Cancel-safe.
+    /// Appends the master's next bytes to `into`, as many as fit its spare capacity. Returns their number, or 0 when the link is cut.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// What the network says.
+    /// When the read fails.
     pub async fn read(&mut self, into: &mut BytesMut) -> io::Result<usize> {
         if self.early.is_empty() {
             return self.conn.read_buf(into).await;
@@ -262,16 +260,16 @@ impl Link {
         Ok(early.len())
     }
 
-    /// Puts bytes back that were read and are not used yet.
+    /// Puts back bytes that were read but not used.
     pub fn put_back(&mut self, bytes: BytesMut) {
         debug_assert!(self.early.is_empty(), "bytes that came later are in front");
         self.early = bytes;
     }
 
-    /// Tells the master that everything before `held` is held. MUST NOT be past what is committed (H12).
+    /// Acknowledges the stream up to `held`, which MUST NOT be past the committed end (H12).
     ///
     /// # Errors
-    /// What the network says.
+    /// When the write fails or times out.
     pub async fn ack(&mut self, held: Offset) -> io::Result<()> {
         let mut out = BytesMut::new();
         ack_command(held, &mut out);

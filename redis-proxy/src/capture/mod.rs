@@ -1,10 +1,10 @@
-//! Capture: reading the master's stream, as its replica.
+//! Reads the master's stream, as a replica would.
 //!
-//! Decides how long a session's capture goes on: a cut link is resumed at the very next byte under the same
-//! process and replid, anything else ends the session. Promises that the master is never told that more is
-//! held than is committed (H12), that clients are held back while capture is down or too far ahead, and that
-//! bytes are taken over exactly as they came. In data-path order: [`link`], [`overlap`], [`buffer`], and the
-//! loop that moves bytes on to [`append`](crate::append).
+//! A cut link resumes at the very next byte, with the same process and replid. If that is impossible, the session ends. Capture never
+//! acknowledges uncommitted bytes to the master (H12), and it passes all bytes on unchanged. Clients are held back while capture is down or
+//! too far ahead of the journal.
+//!
+//! In data-path order the parts are [`link`], [`overlap`], [`buffer`], and the loop here, which moves bytes to [`append`](crate::append).
 
 pub mod acks;
 pub mod buffer;
@@ -28,25 +28,24 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a cut link waits before it is tried again.
+/// The pause between two attempts to attach.
 const ATTACH_AGAIN: Duration = Duration::from_millis(100);
-/// How long nobody may listen at the server's address before it is taken to be gone: whatever passes connections on to it may be
-/// started again.
+/// How long the server's address may refuse connections before the server counts as gone. A relay in front of the server may be restarting.
 const GONE_AFTER: Duration = Duration::from_millis(200);
-/// Silence after which a link is taken for dead. A master sends a PING every 10 s.
+/// The silence after which a link counts as dead. A master sends a PING every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long the last captured bytes are waited for when a session ends. They are not acknowledged to anybody;
-/// to have them in the journal all the same saves the server a full sync, since it may come back with them.
+/// How long an ending session waits to commit its last captured bytes. No client gets a reply for them. But the server may still have them
+/// when it rejoins, and committing them saves it a full sync.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
-/// The shortest time between two ACKs. Each wakes the master, and no client waits for one.
+/// The shortest time between two ACKs. Each ACK wakes the master, and no client waits for one.
 const ACK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Where the stream comes from.
 enum Source {
-    /// The master, over a link.
+    /// A link to the master.
     Link(Link),
-    /// Nowhere: a new link is being made, for the byte behind the last one.
+    /// The link was cut, and this future attaches again at the next byte.
     Cut(BoxFuture<'static, Result<Link, EndReason>>),
 }
 
@@ -55,8 +54,8 @@ pub struct Capture {
     env: Env,
     session: Arc<Session>,
     terms: CaptureTerms,
-    /// Has the link be known as the proxy's own, and the one before it: the server may show that for a while after it was cut, and the new
-    /// one before it is known here. Before the link, so that they are dropped before that.
+    /// Marks the current link and the previous one as the proxy's own connections. The server may still list a cut link, and may list the
+    /// new one before it is registered. This field precedes the link, so that it is dropped first.
     registered: [Option<Registered>; 2],
     source: Source,
     buffer: DoubleBuffer,
@@ -64,17 +63,17 @@ pub struct Capture {
     heard_at: BootTime,
 }
 
-/// What capture is told.
+/// The settings of capture.
 #[derive(Clone, Copy, Debug)]
 pub struct CaptureTerms {
     /// The port that the server shows for this capture.
     pub listening_port: u16,
-    /// How long a server may be unreachable before the session is given up: held replies are not held longer
-    /// than this either, and another cell may want the lease.
+    /// How long a server may be unreachable before the session ends. Replies are not held longer than this either, and another cell may
+    /// want the lease.
     pub unreachable_max: Duration,
 }
 
-/// What the loop woke up for.
+/// The event that woke the loop.
 enum Woken {
     Stopped(EndReason),
     Appended(Result<Offset, EndReason>),
@@ -88,7 +87,7 @@ enum Heard {
 }
 
 impl Capture {
-    /// The capture of `session`, whose stream comes over `link` from where `buffer` begins.
+    /// Creates the capture of `session`. The stream on `link` must start where `buffer` does.
     pub fn new(
         env: Env,
         session: Arc<Session>,
@@ -112,9 +111,8 @@ impl Capture {
         }
     }
 
-    /// Moves bytes from the master to `append` until the session ends, or until `stop` is ready, which ends
-    /// it. What was captured by then is committed if that is possible in a short time. Returns why the session
-    /// ended.
+    /// Moves bytes from the master to `append` until the session ends, or until `stop` is ready, which ends it. It then tries briefly to
+    /// commit the captured bytes. Returns why the session ended.
     pub async fn run(mut self, mut append: Append, stop: impl Future<Output = ()>) -> EndReason {
         let reason = self.go(&mut append, stop).await;
         let (stops, lost) = match reason {
@@ -123,7 +121,7 @@ impl Capture {
             _ => (false, false),
         };
         if !stops {
-            // Nothing that is held may leave any more, from here on.
+            // No held reply may leave from here on.
             self.session.end(reason.clone());
         }
         if !lost
@@ -153,7 +151,7 @@ impl Capture {
         loop {
             append.push_from(&mut self.buffer);
             let woken = tokio::select! {
-                // The end first, then what makes room, then what fills it.
+                // Check for the end first. Then free space before filling it.
                 biased;
                 reason = &mut ended => Woken::Stopped(reason),
                 () = &mut stop => Woken::Stopped(EndReason::Shutdown),
@@ -188,7 +186,7 @@ impl Capture {
         }
     }
 
-    /// Takes over what was read, or makes a new link when there was nothing.
+    /// Processes the bytes that were read, or starts a new link if the read failed.
     fn captured(&mut self, read: io::Result<usize>) -> Result<(), EndReason> {
         if planted::on("h11_a_cut_ends_the_session") && !matches!(read, Ok(n) if n > 0) {
             return Err(EndReason::CaptureLost("the link was cut".to_owned()));
@@ -239,10 +237,10 @@ impl Capture {
         self.session.committed_at(now);
     }
 
-    /// Soon after a commit, and else once a second: the master drops a replica that it does not hear from, and refuses writes when
-    /// `min-replicas-to-write` is set (H12).
+    /// Checks the link for silence and sends an ACK. It runs soon after a commit, and otherwise once a second. Without ACKs the master
+    /// drops the link, and refuses writes if `min-replicas-to-write` is set (H12).
     async fn beat(&mut self, has_committed: bool) {
-        // A busy server sends nothing either, not even its PING, for as long as its script runs. It answers fences, in its way.
+        // A busy server also sends nothing, not even its PING, while its script runs. But it still replies to barriers, with an error.
         let counts_from = if planted::on("h11_a_busy_server_is_silent") {
             self.heard_at
         } else {
@@ -263,7 +261,7 @@ impl Capture {
     }
 
     async fn ack(&mut self) {
-        // Never more than is committed: what the master counts as held by a replica it lets WAIT count.
+        // Acknowledge only committed bytes, because the master counts acknowledged bytes for WAIT.
         let captured_counts = planted::on("h12_ack_captured");
         let held = if captured_counts {
             self.buffer.captured()
@@ -277,10 +275,10 @@ impl Capture {
         }
     }
 
-    /// Reads what the server has sent already, and waits until all whole groups of it are committed.
+    /// Reads the bytes that the server has already sent, and waits until all whole transactions are committed.
     async fn drain(&mut self, append: &mut Append) {
         loop {
-            // Lets the network be looked at, so that "nothing there" means that.
+            // Let the runtime poll the network, so that a pending read means that no bytes have arrived.
             tokio::task::yield_now().await;
             append.push_from(&mut self.buffer);
             let read = match &mut self.source {
@@ -312,8 +310,7 @@ async fn hear(source: &mut Source, buffer: &mut DoubleBuffer) -> Heard {
     }
 }
 
-/// Makes a link under the same process and replid, however often that takes. Anything else than going on at
-/// the very next byte is the end of the session.
+/// Retries until it has a link to the same process and replid. The session ends if the stream can't continue at the very next byte.
 async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Result<Link, EndReason> {
     let mut reached_at = env.now();
     let mut gone_since = None;
@@ -330,7 +327,7 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 )));
             }
             Err(AttachError::Other(why)) => return Err(EndReason::ServerChanged(why)),
-            // Waiting would not bring back what its backlog has lost.
+            // Waiting would not bring back the bytes that the backlog has lost.
             Err(AttachError::NotContinued(why)) if !planted::on("h13_lost_capture_is_waited_for") => {
                 return Err(EndReason::CaptureLost(why));
             }

@@ -1,7 +1,7 @@
-//! The overlap: the server's last bytes before the tail, compared with the journal's own (H16).
+//! Compares the server's last bytes before the tail with the journal's bytes (H16).
 //!
-//! Replid and offset say that the server holds the journal's history; the overlap shows it, as far back as
-//! the server's backlog goes.
+//! The replid and offset claim that the server holds the journal's history. This overlap check confirms the claim, as far back as the
+//! server's backlog goes.
 
 use super::link::Link;
 use bytes::{Bytes, BytesMut};
@@ -13,28 +13,28 @@ use std::time::Duration;
 /// How long reading the overlap from both sides may take.
 const OVERLAP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Why the overlap did not prove anything.
+/// Why the overlap check failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OverlapError {
-    /// One of the two could not be read: try again.
+    /// The server or the journal could not be read. Retry.
     #[error("the overlap could not be read: {0}")]
     NotRead(String),
-    /// The server's bytes are not the journal's.
+    /// The server's bytes differ from the journal's.
     #[error("byte {at} is {server:#04x} in the server's stream and {journal:#04x} in the journal")]
     Differs {
-        /// Index of the first byte that differs, counted from the stream's beginning.
+        /// The index of the first differing byte, counted from the start of the stream.
         at: u64,
-        /// What the server sent.
+        /// The server's byte.
         server: u8,
-        /// What the journal holds.
+        /// The journal's byte.
         journal: u8,
     },
 }
 
-/// Takes the stream's bytes from `from` to `to` off `link` and compares them with the journal's.
+/// Reads the stream from `from` to `to` off `link`, and compares it with the journal.
 ///
 /// # Errors
-/// See [`OverlapError`].
+/// When the bytes differ, or one side can't be read in time. See [`OverlapError`].
 pub async fn compare(
     env: &Env,
     client: &Client,
@@ -57,7 +57,7 @@ pub async fn compare(
         }
         let journal = journal_bytes(client, from, to).await?;
         let beyond = server.split_off(wanted);
-        // What the journal has trimmed since is not compared.
+        // Skip the bytes that the journal has trimmed.
         let trimmed = wanted - journal.len();
         match first_difference(&server[trimmed..], &journal) {
             Some(i) => Err(OverlapError::Differs {
@@ -76,7 +76,7 @@ pub async fn compare(
         .map_err(|e| OverlapError::NotRead(e.to_string()))?
 }
 
-/// The journal's bytes from `from` to `to`, or from where it begins, if that is later.
+/// Returns the journal's bytes from `from` to `to`, without any that were trimmed.
 async fn journal_bytes(client: &Client, mut from: Offset, to: Offset) -> Result<Bytes, OverlapError> {
     let mut tail = client.tail_at_leader(from);
     let mut len = to.since(from).unwrap_or(0) as usize;
@@ -87,7 +87,7 @@ async fn journal_bytes(client: &Client, mut from: Offset, to: Offset) -> Result<
             Ok(TailEvent::End) => break,
             Ok(TailEvent::Lineage(_) | TailEvent::Mark { .. }) => {}
             Err(TailError::BeforeBeginning { beginning }) if beginning > from => {
-                // What came before that is not compared: the rest is, from where the journal begins.
+                // Start again at the journal's beginning, and compare only the rest.
                 bytes.clear();
                 from = beginning.min(to);
                 len = to.since(from).unwrap_or(0) as usize;

@@ -1,4 +1,4 @@
-//! What load balancers and probes ask: `GET /primary`, `/replica?lag=1MB`, `/live` and `/ready`, answered with 200 or 503 and the reason.
+//! Answers load balancers and probes. `GET /primary`, `/replica?lag=1MB`, `/live` and `/ready` return 200 or 503, with the reason.
 
 use super::Told;
 use crate::session::Session;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Age at which what was seen of the server says nothing about now.
+/// The age at which an observation of the server is out of date.
 const SEEN_MAX: Duration = Duration::from_secs(3);
-/// What a replica may lack if nothing is said: what a busy journal has under way.
+/// The default for a replica's allowed lag, in bytes. A busy journal has about this much in flight.
 const LAG: u64 = 1024 * 1024;
 
-/// What is asked about.
+/// The state that the health checks read.
 #[derive(Clone)]
 pub(crate) struct Health {
     pub(crate) env: Env,
@@ -26,7 +26,7 @@ pub(crate) struct Health {
     pub(crate) told: Told,
 }
 
-/// Bytes from `10`, `10kb`, `1MB`, as servers write them in their configuration.
+/// Parses a size such as `10`, `10kb` or `1MB`, with the units of a Redis configuration.
 fn bytes(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
@@ -51,7 +51,7 @@ fn answer(status: u16, body: &Value) -> Answer {
 }
 
 impl Health {
-    /// The answer to `GET path?query`; `None` for what is nothing of this.
+    /// Returns the answer to `GET path?query`, or `None` if the path is not a health check.
     pub(crate) async fn answer(self, path: String, query: String) -> Option<Answer> {
         let verdict = match &*path {
             "/live" => Ok("the proxy runs".to_owned()),
@@ -118,7 +118,7 @@ impl Health {
         }
     }
 
-    /// Whether a client that connects here is served, by whichever cell.
+    /// Whether some cell serves a client that connects here.
     fn ready(&self) -> Result<String, String> {
         if self.serves().is_some() {
             return self.primary();
@@ -132,7 +132,7 @@ impl Health {
         }
     }
 
-    /// Whether the cell's server is a replica that lacks `lag` bytes of the journal at most.
+    /// Whether the cell's server is a replica that is at most `lag` bytes behind the journal.
     async fn replica(&self, lag: u64) -> Result<String, String> {
         if self.serves().is_some() {
             return Err("its server is the master".to_owned());
@@ -144,7 +144,7 @@ impl Health {
         if !seen.is_fed {
             return Err("its server is not fed".to_owned());
         }
-        // A quorum's word: a node that is cut off would call a replica level that is not.
+        // Ask a quorum. A node that is cut off could make a lagging replica look up to date.
         let described = self.client.describe(RPC_DEADLINE).await;
         let tail = described
             .map_err(|e| format!("how far the journal is is not known: {e}"))?

@@ -1,8 +1,8 @@
-//! A proxy's holder id, which also tells other cells that the proxy can prove its identity.
+//! Makes a proxy's holder id, which also shows other cells that the proxy can prove its identity.
 //!
-//! A standby reads the writer's holder id from the journal, and has the process at the writer's address confirm it (H26). A proxy of an
-//! earlier release can't do that, and a stranger looks just the same. So the standby must know beforehand whether to demand the proof. A
-//! tag in the id says so, because nodes of all releases store the id unchanged.
+//! A standby reads the writer's holder id from the journal, and asks the process at the writer's address to confirm it (H26). A proxy of an
+//! earlier release can't confirm it, and neither can an unrelated process. So the standby must know beforehand whether to demand the proof.
+//! A tag in the id carries that fact, because nodes of all releases store the id unchanged.
 
 use redoubt_env::Env;
 use redoubt_types::HolderId;

@@ -1,6 +1,6 @@
-//! The cells of a journal: which one serves, and what this one tells of itself.
+//! Tracks which cell of a journal serves, and reports this cell's state.
 //!
-//! What is known here decides only where clients are sent and who is asked first. Who may write is decided by the journal's epochs.
+//! This knowledge decides only where clients are sent and which cell is asked first. The journal's epochs decide who may write.
 
 pub(crate) mod health;
 pub(crate) mod holder;
@@ -14,22 +14,22 @@ pub mod whereabouts;
 
 use tokio::sync::watch;
 
-/// Why this cell does not serve, as the takeover tells it.
+/// Why this cell does not serve, as reported by the takeover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Waits {
-    /// In a sentence.
+    /// The reason, as a sentence.
     pub(crate) why: String,
-    /// Somebody has to do something.
+    /// Whether an administrator must act.
     pub(crate) refused: bool,
 }
 
-/// What the parts of a cell tell each other.
+/// The state that the parts of a cell share.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
-    /// Who writes.
+    /// The current writer.
     pub(crate) whereabouts: watch::Receiver<whereabouts::Whereabouts>,
-    /// Why this cell does not.
+    /// Why this cell does not serve.
     pub(crate) waits: watch::Receiver<Waits>,
-    /// How its server is.
+    /// The last observation of this cell's server.
     pub(crate) server: watch::Receiver<report::Seen>,
 }

@@ -1,7 +1,8 @@
-//! TLS between cells: the port on which a cell takes the clients that other cells pass on.
+//! Runs TLS between cells, on the port where a cell accepts the clients that other cells forward.
 //!
-//! Both sides show their cluster certificate, and both demand the role `writer` in their journal. Inside TLS a header of the PROXY protocol names the
-//! client. All cells use the same port, so the journal need not know it. A cell that has this port never falls back to a plain one.
+//! Both sides show their cluster certificate, and both demand the role `writer` in their journal. Inside TLS, a PROXY protocol header names
+//! the client. All cells use the same port number, so the journal need not know it. A cell that has this port never falls back to a plain
+//! one.
 
 use crate::client::proxied::read_header;
 use redoubt_env::Env;
@@ -36,7 +37,7 @@ impl PeerPort {
         })
     }
 
-    /// Connects to the cell whose clients' address is `advertised`. The caller sets the deadline.
+    /// Connects to the peer port of the cell whose client address is `advertised`. The caller sets the deadline.
     pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
         let (host, _) = advertised.rsplit_once(':').unwrap_or_default();
         let (_, port) = self.address.rsplit_once(':').unwrap_or_default();
@@ -45,7 +46,7 @@ impl PeerPort {
         connected.map_err(|e| io::Error::new(e.kind(), format!("its peer port {address}: {e}")))
     }
 
-    /// What happens on an accepted connection before its first command.
+    /// Returns the steps that precede a connection's first command: the TLS handshake, the role check and the PROXY header.
     pub(crate) fn prepare(&self) -> Prepare {
         let (server, journal) = (self.server.clone(), self.journal.clone());
         Box::new(move |conn, cell| {

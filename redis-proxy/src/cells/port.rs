@@ -1,4 +1,4 @@
-//! A port that a cell answers at, beside the one of its clients.
+//! The accept loop for a cell's additional ports.
 
 use redoubt_env::net::{Conn, Listener};
 use redoubt_env::{Env, Task};
@@ -7,7 +7,7 @@ use redoubt_types::limits::ACCEPT_PAUSE;
 use std::future::Future;
 use std::io;
 
-/// Has `answer` serve each connection that `limits` admit, for ever. `port` names it in the log.
+/// Runs `answer` on each connection that `limits` admit, for ever. `port` names the port in the log.
 pub(super) async fn serve<F>(
     env: &Env,
     listener: Box<dyn Listener>,

@@ -1,4 +1,4 @@
-//! What this cell tells the journal's leader of itself, and whether it hears that it is to hand over.
+//! Reports this cell's state to the journal's leader, whose response may request a handover.
 
 use super::Waits;
 use super::warnings::{Audit, Warnings};
@@ -13,33 +13,33 @@ use redoubt_types::{BootTime, Epoch, HolderId, Offset, ReplId, RunId};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often the server is looked at, and the leader told.
+/// How often the proxy inspects the server and reports to the leader.
 const EVERY: Duration = Duration::from_millis(500);
 /// A cell whose last report is older may be dead.
 pub(crate) const REPORT_LIFE: Duration = Duration::from_millis(2500);
-/// Every how many looks its settings are read and its stream is checked too: they hardly change.
+/// The settings and the stream rarely change, so they are checked only once in this many rounds.
 const SETTINGS_EVERY: u32 = 10;
 
-/// What was last seen of the cell's server.
+/// The last observation of the cell's server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// When, if it answered.
+    /// When the server replied, if it did.
     pub(crate) at: Option<BootTime>,
-    /// Which process it is.
+    /// The server's process.
     pub(crate) run_id: Option<RunId>,
-    /// It is a replica whose link is up.
+    /// Whether the server is a replica whose link is up.
     pub(crate) is_fed: bool,
-    /// It is fed, and has reached the journal's tail since its link came up (H29).
+    /// Whether the server is fed, and has reached the journal's tail since its link came up (H29).
     pub(crate) has_caught_up: bool,
-    /// What it holds.
+    /// The server's replication offset.
     pub(crate) offset: Offset,
-    /// Why it can't take over; empty if it can.
+    /// Why the server can't take over. Empty if it can.
     pub(crate) unfit: String,
     /// The cell's warnings.
     pub(crate) warnings: Warnings,
 }
 
-/// What tells of a cell.
+/// The task that reports this cell to the leader.
 pub(crate) struct Reporter {
     pub(crate) env: Env,
     pub(crate) client: Client,
@@ -48,9 +48,9 @@ pub(crate) struct Reporter {
     pub(crate) me: HolderId,
     pub(crate) name: String,
     pub(crate) address: String,
-    /// Where it speaks Sentinel's protocol.
+    /// The address of the Sentinel port.
     pub(crate) sentinel: String,
-    /// Where it answers stale reads.
+    /// The address of the stale-reads port.
     pub(crate) stale_reads: String,
     /// How the proxy reaches the server.
     pub(crate) upstream: Upstream,
@@ -58,7 +58,7 @@ pub(crate) struct Reporter {
     pub(crate) waits: watch::Receiver<Waits>,
 }
 
-/// Why a server that was looked at can't take over from `last`.
+/// Returns why the server in `look` can't take over from `last`, or an empty string if it can.
 fn unfit(look: &Look, last: Option<&Writer>, waits: &Waits) -> String {
     if look.server.loading {
         return Cell::LOADING.to_owned();
@@ -92,7 +92,7 @@ struct StreamCheck {
 }
 
 impl StreamCheck {
-    /// Asks the journal if the replid is new, or a check `is_due`. Returns why the stream is foreign.
+    /// Asks the journal if the replid is new or a check `is_due`. Returns why the stream is foreign, if it is.
     async fn run(&mut self, client: &Client, look: &Look, is_due: bool) -> Option<String> {
         if !look.replication.link_up {
             return None;
@@ -109,7 +109,8 @@ impl StreamCheck {
 }
 
 impl Reporter {
-    /// Looks, and tells, for ever. `seen` has what was last seen, `hand_over` the epoch that is to end for another cell.
+    /// Inspects the server and reports, for ever. Publishes each observation in `seen`, and in `hand_over` the epoch that must end for a
+    /// handover.
     pub(crate) async fn run(mut self, seen: watch::Sender<Seen>, hand_over: watch::Sender<Option<Epoch>>) {
         let mut settings = Vec::new();
         let mut logged = None;
@@ -127,7 +128,7 @@ impl Reporter {
             if is_due && looked.is_ok() {
                 settings = self.server.settings().await;
             }
-            // A server that loads refuses some of the questions.
+            // A loading server refuses some of the audit's commands.
             if let Ok(Look { server, .. }) = &looked
                 && !server.loading
                 && (is_due || self.audit.is_new(server.run_id))
@@ -209,7 +210,7 @@ impl Reporter {
                 Ok(epoch) => {
                     hand_over.send_if_modified(|asked| std::mem::replace(asked, epoch) != epoch);
                 }
-                // A journal that has no leader has nobody to ask for this either; one of an earlier version never will.
+                // A journal without a leader can't request a handover either, and a node of an earlier release never accepts reports.
                 Err(error) => tracing::debug!(%error, "the journal was not told of this cell"),
             }
             self.env.sleep(EVERY).await;

@@ -1,7 +1,7 @@
-//! The stale-reads port: reads and subscriptions on a standby's server, for clients that accept data of a bounded age.
+//! The stale-reads port serves reads and subscriptions from a standby's server, to clients that accept data of a bounded age.
 //!
-//! A replica holds only committed data, so no read is dirty. `commands` decides what may pass, and `freshness` whether the server is
-//! recent enough. `connection` serves one client, and `replies` picks its replies from the server's bytes.
+//! A replica holds only committed data, so no read is dirty. `commands` decides which commands may pass, and `freshness` whether the server
+//! is recent enough. `connection` serves one client, and `replies` picks its replies from the server's bytes.
 
 mod commands;
 mod connection;
@@ -22,19 +22,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The port.
+/// The stale-reads port and its settings.
 pub(crate) struct StaleReads {
     pub(crate) env: Env,
     pub(crate) client: Client,
     pub(crate) upstream: Upstream,
-    /// Whom the server must follow.
+    /// The address of the replay that the server must follow.
     pub(crate) replay: String,
     pub(crate) listener: Box<dyn Listener>,
     pub(crate) limits: PortLimits,
-    /// How old an answer may be.
+    /// The greatest age of the data in a reply.
     pub(crate) age_max: Duration,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
-    /// Whether the server may take over: one that may not can hold anything.
+    /// Shows whether the server may take over. A server that may not could hold any data.
     pub(crate) server: watch::Receiver<Seen>,
 }
 
@@ -46,14 +46,14 @@ struct Common {
     freshness: Freshness,
     /// The verdicts for subscribers. The server is asked only while there is a receiver.
     verdicts: watch::Sender<Verdict>,
-    /// Commands that the server calls reads.
+    /// The commands that the server flags as read-only.
     reads: watch::Receiver<BTreeSet<String>>,
     /// The name of a command that no server knows and no client can guess.
     marker: String,
 }
 
 impl StaleReads {
-    /// Answers for ever.
+    /// Serves the port for ever.
     pub(crate) async fn run(self) {
         let (env, age_max) = (&self.env, self.age_max);
         let (followed, tails) = watch::channel(Tails::default());

@@ -1,4 +1,4 @@
-//! Decides which commands the stale-reads port passes on.
+//! Decides which commands the stale-reads port forwards.
 
 use crate::upstream::{Control, Upstream};
 use redoubt_env::Env;
@@ -8,13 +8,13 @@ use redoubt_types::limits::{ACCEPT_PAUSE, PROVE_DEADLINE};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// Scripts call themselves reads, but one that runs on keeps the server from taking over.
+/// The server flags these scripts as read-only, but a long script would keep it from taking over.
 const SCRIPTS: [&str; 3] = ["eval_ro", "evalsha_ro", "fcall_ro"];
-/// These show the server's role, offsets, key counts or channels, so they are judged as reads are.
+/// These commands show the server's role, offsets, key counts or channels, so they count as reads.
 const OF_REPLICAS: [&str; 3] = ["info", "role", "pubsub"];
 const SUBSCRIBE: [&str; 3] = ["subscribe", "psubscribe", "ssubscribe"];
 const UNSUBSCRIBE: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
-/// What clients say of themselves.
+/// Commands that concern only the client's connection.
 const OF_CONNECTIONS: [&str; 13] = [
     "ping",
     "echo",
@@ -44,7 +44,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// `reads` are the commands that the server calls reads.
+    /// Classifies a command. `reads` are the commands that the server flags as read-only.
     pub(super) fn of(head: &RequestHead, reads: &BTreeSet<String>) -> Kind {
         let of_name = |name: &str| match name {
             name if OF_CONNECTIONS.contains(&name) => Some(Kind::OfConnection),
@@ -61,7 +61,7 @@ impl Kind {
     }
 }
 
-/// Asks the server which commands are reads, until it has said so.
+/// Asks the server which commands are reads, and retries until it replies.
 pub(super) async fn learn(env: Env, upstream: Upstream, learned: watch::Sender<BTreeSet<String>>) {
     loop {
         if let Ok(mut control) = Control::connect(&env, &upstream, PROVE_DEADLINE).await
@@ -76,7 +76,7 @@ pub(super) async fn learn(env: Env, upstream: Upstream, learned: watch::Sender<B
     }
 }
 
-/// Adds a command of COMMAND's answer, if it is a read, and those of its subcommands that are (`object|encoding`).
+/// Adds the reads among one entry of COMMAND's reply and its subcommands (`object|encoding`).
 fn add_reads(command: &Value, reads: &mut BTreeSet<String>) {
     let parts = command.as_array().unwrap_or_default();
     let name = parts.first().and_then(Value::as_str).map(str::to_ascii_lowercase);

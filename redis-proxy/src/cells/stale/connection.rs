@@ -22,11 +22,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// How long a reply may take that the client does not wait for.
+/// How long to wait for a reply that the client no longer needs.
 const UNWANTED_MAX: Duration = Duration::from_secs(1);
 
-/// Serves a client until it leaves, or until this cell begins or ceases to serve. A client that still waited then could get an
-/// uncommitted write.
+/// Serves a client until it leaves, or until this cell starts or stops serving. A client that stayed longer could see an uncommitted write.
 pub(super) async fn serve(common: Arc<Common>, client: Box<dyn Conn>) -> io::Result<()> {
     let mut serving = common.serving.clone();
     serving.mark_unchanged();
@@ -62,18 +61,18 @@ struct Connection<'a> {
     input: BytesMut,
     /// False once the client has closed its side.
     is_sending: bool,
-    /// The command of which more bytes will come.
+    /// The command that has only partly arrived.
     command: Option<Command>,
     server: Option<Server>,
     replies: Replies,
-    /// Once the client has subscribed: the verdicts, and their count of closings at that time.
+    /// The verdicts, and their count of closings when the client subscribed. `None` until it subscribes.
     subscription: Option<(watch::Receiver<Verdict>, u64)>,
     unwanted_since: Option<BootTime>,
 }
 
 enum Command {
     Dropped,
-    /// The server gets it, behind these bytes.
+    /// The command is forwarded, after these bytes.
     Passed(BytesMut),
 }
 
@@ -85,7 +84,7 @@ struct Server {
 }
 
 impl Server {
-    /// Opens a connection on which nobody is logged in.
+    /// Opens a connection on which no user is logged in.
     async fn connect(common: &Common) -> io::Result<Server> {
         let (mut control, run_id) = open(common).await?;
         if common.upstream.login().is_some() {
@@ -125,7 +124,7 @@ impl Connection<'_> {
         let kind = Kind::of(head, &self.common.reads.borrow());
         let own_reply = match kind {
             Kind::Refused => {
-                // A line end in the name would make a second reply of the rest.
+                // A line break in the name would turn the rest into a second reply.
                 let name = String::from_utf8_lossy(head.name()).replace(['\r', '\n'], " ");
                 Some(format!(
                     "-ERR '{name}' is no read, and this port is for reads of a replica"
@@ -154,7 +153,8 @@ impl Connection<'_> {
         Ok(Command::Passed(before))
     }
 
-    /// Waits until the server has caught up, or returns why it has not. Few libraries subscribe again after an error.
+    /// Waits until the server has caught up, or returns why it has not. Waiting is better than an error, after which few libraries
+    /// subscribe again.
     async fn wait_until_fresh(&mut self) -> Option<String> {
         if self.subscription.is_some() {
             return None;
@@ -175,16 +175,16 @@ impl Connection<'_> {
         None
     }
 
-    /// Passes on the next bytes of the command.
+    /// Forwards the next bytes of the command.
     async fn pass(&mut self, bytes: &[u8], is_last: bool) {
         if let (Some(Command::Passed(before)), Some(server)) = (&mut self.command, &mut self.server) {
-            // In one write, so that no other command comes between `INFO` and a read.
+            // Use one write, so that no other command comes between `INFO` and a read.
             let mut all = before.split();
             all.extend_from_slice(bytes);
             if is_last && self.replies.awaited == Awaited::Marker {
                 encode_command(&[self.common.marker.as_bytes()], &mut all);
             }
-            // A server closes the connection after it has refused a long argument. The next read finds its error, and the end.
+            // A server closes the connection after it has refused a long argument. The next read finds its error and the close.
             let _ = server.conn.write_all(&all).await;
         }
         if is_last {
@@ -198,7 +198,7 @@ impl Connection<'_> {
         let is_unwanted = self.replies.awaited == Awaited::Discarded || !self.is_sending;
         let unwanted_since = is_unwanted.then(|| self.unwanted_since.unwrap_or_else(|| env.now()));
         self.unwanted_since = unwanted_since.filter(|_| self.command.is_none());
-        // The scanner limits a request. Behind an unanswered command, the client is read only to learn that it has left.
+        // The scanner limits a request's size. While a reply is pending, the client is read only to detect that it has left.
         let has_room =
             self.command.is_some() || self.replies.is_idle() || self.input.len() < REQUEST_HOLD_BYTES_MAX;
         let may_read = self.is_sending && has_room;

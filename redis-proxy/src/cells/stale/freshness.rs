@@ -1,10 +1,10 @@
 //! Decides whether the server is recent enough to be read.
 //!
-//! The age of its data follows from two answers: the journal's tail, which a quorum confirms, and the server's offset. A server that
-//! has reached a tail has every write that was acknowledged before the proxy asked for that tail.
+//! The age of its data follows from two values: the journal's tail, which a quorum confirms, and the server's offset. A server that has
+//! reached a tail has every write that was acknowledged before the proxy asked for that tail.
 //!
-//! A read is judged by an `INFO replication` in the same write. A message has no request, so the server is asked regularly while
-//! there are subscribers. A server that catches up delivers old messages again: nobody may subscribe before it has finished.
+//! A read is judged by an `INFO replication` in the same write. A published message has no request, so the proxy polls the server while
+//! there are subscribers. A server that catches up delivers old messages again, so no client may subscribe until it has finished.
 
 use super::Common;
 use super::connection::open;
@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How many tails there are to compare with within the bound.
+/// How many times the tail is sampled within the age limit.
 const TAILS: u32 = 16;
-/// The longest pause between two questions to the journal. After a takeover, reads are refused until the new replid is known.
+/// The longest pause between two requests to the journal. After a takeover, reads are refused until the new replid is known.
 const LINEAGE_EVERY: Duration = Duration::from_millis(100);
 /// The pause between two verdicts for subscribers.
 const VERDICT_EVERY: Duration = Duration::from_millis(50);
@@ -32,7 +32,7 @@ const VERDICT_EVERY: Duration = Duration::from_millis(50);
 const SUBSCRIBERS_PATIENCE: Duration = Duration::from_secs(5);
 pub(super) const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's own port";
 
-/// The journal's recent answers.
+/// The journal's recent responses.
 #[derive(Default)]
 pub(super) struct Tails {
     /// When the journal was asked, and where its tail was.
@@ -41,7 +41,7 @@ pub(super) struct Tails {
     lineage: Option<Lineage>,
 }
 
-/// The facts that a server's answer is compared with.
+/// The facts that a server's reply is compared with.
 pub(super) struct Freshness {
     pub(super) env: Env,
     pub(super) replay: String,
@@ -55,12 +55,12 @@ pub(super) struct Freshness {
 pub(super) struct Verdict {
     /// The error for a client that wants to subscribe.
     pub(super) refusal: Option<String>,
-    /// How often all subscribers had to be closed.
+    /// How many times all subscribers had to be closed.
     pub(super) closings: u64,
 }
 
 impl Freshness {
-    /// Returns the error for a client if the process `run_id`, which `said` this to `INFO replication`, may not be read.
+    /// Returns the error for a client if the process `run_id` may not be read. `said` is its reply to `INFO replication`.
     pub(super) fn refuses(&self, run_id: RunId, said: &Value) -> Option<String> {
         if let Some(error) = said.as_error() {
             return Some(error.to_owned());
@@ -101,7 +101,7 @@ impl Freshness {
     }
 }
 
-/// Keeps the tails that an answer within the bound can be compared with.
+/// Polls the journal for ever, and keeps the tails that are at most `age_max` old.
 pub(super) async fn follow_tails(env: Env, client: Client, age_max: Duration, told: watch::Sender<Tails>) {
     loop {
         let asked = env.now();
@@ -116,7 +116,7 @@ pub(super) async fn follow_tails(env: Env, client: Client, age_max: Duration, to
     }
 }
 
-/// Publishes verdicts while a client subscribes, or wants to.
+/// Publishes verdicts while a client is subscribed or waits to subscribe.
 pub(super) async fn judge_for_subscribers(common: Arc<Common>) {
     loop {
         common.env.sleep(VERDICT_EVERY).await;

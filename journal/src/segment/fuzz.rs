@@ -30,7 +30,7 @@ const FILES: [&str; 7] = [
     "contents-0000000001-0000000002",
 ];
 
-/// Bytes as a record.
+/// Decodes `bytes` as a record and as an editlog's header.
 pub(crate) fn record(bytes: &[u8]) {
     let at = Position {
         segment: 1,
@@ -49,7 +49,7 @@ pub(crate) fn record(bytes: &[u8]) {
     let _ = SegmentHeader::decode_again(bytes);
 }
 
-/// Bytes as each value that lies in a block or in the metadata.
+/// Decodes `bytes` as each kind of value that is stored in a block or in the metadata.
 pub(crate) fn values(bytes: &[u8]) {
     let header = first_header();
     let _ = Summary::decode(bytes, header.segment, header.generation);
@@ -63,10 +63,10 @@ pub(crate) fn values(bytes: &[u8]) {
     let _ = super::files::slots::decode(&persisted::VOTE_MAGIC, bytes);
 }
 
-/// Bytes as the files of a node's directory: each with its length, 16 bits, before it.
+/// Uses `bytes` as the files of a node's directory. Each file is preceded by its 16-bit length.
 ///
-/// Whatever they hold, the directory opens or is refused; if it opens, it can be read, and what is appended is there when it
-/// is opened again.
+/// With any contents, the directory must either open or be refused. If it opens, it must be readable, and an appended record must survive
+/// reopening.
 pub(crate) fn directory(mut bytes: &[u8]) {
     let files = formatted();
     for name in FILES {
@@ -133,7 +133,7 @@ fn log_record(term: u64, index: u64, payload: &'static [u8]) -> LogRecord {
     }
 }
 
-/// A node's directory, freshly formatted; always the same but for its random ids, which under fuzzing nothing compares.
+/// Returns a newly formatted directory. Only its random ids vary, and nothing compares them during fuzzing.
 fn formatted() -> SimFiles {
     let files = SimFiles::new(1);
     let env = Env::real().with_files(Arc::new(files.clone()));
@@ -177,7 +177,7 @@ fn first_header() -> SegmentHeader {
 /// A record's kind, its term, leader and index, and its payload.
 type Record<'a> = (Kind, (u64, u64, u64), &'a [u8]);
 
-/// A segment of these records, each linked to the one before.
+/// Encodes an editlog with these records, each linked to the previous one.
 fn segment(header: &SegmentHeader, records: &[Record<'_>]) -> Vec<u8> {
     let (mut bytes, crc) = header.encode();
     let mut end = Cursor::start(crc);
@@ -254,7 +254,7 @@ pub(crate) fn value_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The header that follows a segment of these bytes, whose last record is a seal.
+/// Returns the header of the editlog that follows `bytes`, an editlog that ends with a seal.
 fn header_behind(before: &SegmentHeader, bytes: &[u8], next_index: u64) -> SegmentHeader {
     let at = |offset: usize| Position {
         segment: before.segment,
@@ -275,7 +275,7 @@ fn header_behind(before: &SegmentHeader, bytes: &[u8], next_index: u64) -> Segme
     }
 }
 
-/// A merged file of these segments, and the table of it.
+/// Returns a merged file of these editlogs, and its table.
 fn merged(segments: &[(SegmentHeader, &[u8])]) -> Option<(Vec<u8>, Vec<u8>)> {
     let members = segments.iter().map(|(header, bytes)| Member {
         header: *header,

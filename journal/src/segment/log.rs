@@ -1,4 +1,4 @@
-//! In which order the log is written, and where it is read.
+//! Orders the writes to the log, and serves its reads.
 
 pub(super) mod cache;
 pub(super) mod duties;

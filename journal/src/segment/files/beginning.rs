@@ -1,14 +1,14 @@
 //! Records where a trimmed log begins.
 //!
 //! ```text
-//! beginning-NUMBER     two identical copies, each with its own checksum:
-//!   0   magic "RDBTBEGN"
-//!   8   version, u32
-//!   12  the first editlog, u32
-//!   16  the last trimmed record: term, leader, index, u64 each
-//!   40  length of the state, u32
-//!   44  the state machine at that record
-//!   ..  CRC-32 of all preceding bytes
+//! beginning-NUMBER    two identical copies, each with its own checksum:
+//! 0   magic "RDBTBEGN"
+//! 8   version, u32
+//! 12  the first editlog, u32
+//! 16  the last trimmed record: term, leader, index, u64 each
+//! 40  length of the state, u32
+//! 44  the state machine at that record
+//! ..  CRC-32 of all preceding bytes
 //! ```
 //!
 //! The node publishes this file before it removes anything, and the newest such file counts. A crash leaves either the old beginning with

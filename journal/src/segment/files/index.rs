@@ -1,16 +1,16 @@
-//! Where every record of the log is, and which term it has.
+//! Tracks the position and term of every record in the log.
 //!
-//! Decides what a truncation leaves and which byte a reader starts from. Pure. Sparse on purpose: one place
-//! per [`PLACE_EVERY_BYTES`] and one run per leader, so that a log of terabytes has an index of megabytes.
+//! The index decides which records survive a truncation, and at which byte a reader starts. It is pure. It is also sparse: it keeps one
+//! place per [`PLACE_EVERY_BYTES`] and one run per leader, so a log of terabytes has an index of megabytes.
 
 use super::patch::Patch;
 use crate::segment::record::format::Position;
 use crate::segment::record::model::LogId;
 
-/// Bytes of log between two noted places: what a reader has to skip at most, besides one record.
+/// The distance between two places. A reader skips at most this many bytes, plus one record.
 pub(crate) const PLACE_EVERY_BYTES: u32 = 64 * 1024;
 
-/// Records of one leader's term, up to the next run.
+/// Consecutive records with the same term and leader. A run ends where the next run begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) first_index: u64,
@@ -18,13 +18,13 @@ pub(crate) struct Run {
     pub(crate) leader: u64,
 }
 
-/// The ids of the live records: dense from `first` to `end`.
+/// The ids of the live records. Their indexes are consecutive from `first` to `end`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogIds {
     pub(crate) runs: Vec<Run>,
-    /// Exclusive; where there are no runs, where the first record will be.
+    /// The index after the last record. Without runs, it is the index that the first record will get.
     pub(crate) end: u64,
-    /// The last record that was trimmed: the first one follows it.
+    /// The last trimmed record. The first live record follows it.
     pub(crate) before: Option<LogId>,
 }
 
@@ -33,7 +33,7 @@ impl LogIds {
         self.runs.first().map(|r| r.first_index)
     }
 
-    /// The log that begins behind `before`.
+    /// Returns an empty log that begins after `before`.
     pub(crate) fn behind(before: Option<LogId>) -> Self {
         LogIds {
             runs: Vec::new(),
@@ -42,7 +42,7 @@ impl LogIds {
         }
     }
 
-    /// The last record, or the last that was trimmed, if there is none.
+    /// Returns the last record, or the last trimmed record if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         let last = self.runs.last().map(|r| LogId {
             term: r.term,
@@ -52,7 +52,7 @@ impl LogIds {
         last.or(self.before)
     }
 
-    /// Forgets all up to `before`. `false`, with nothing changed, when another record stands in its place.
+    /// Removes all records up to and including `before`. Returns `false` and changes nothing if `before` does not match the log.
     #[must_use]
     pub(crate) fn trim(&mut self, before: LogId) -> bool {
         let begins = before.index + 1;
@@ -98,14 +98,14 @@ impl LogIds {
         })
     }
 
-    /// Whether a record of this id may come next: dense, in a term not below the last. An empty log takes
-    /// any: it may continue a snapshot.
+    /// Whether a record with this id may come next: it must have the next index, and at least the last term. An empty log accepts any id,
+    /// because it may continue a snapshot.
     pub(crate) fn takes(&self, id: LogId) -> bool {
         self.last()
             .is_none_or(|last| id.index == last.index + 1 && id.term >= last.term)
     }
 
-    /// Adds the next record, which [`LogIds::takes`].
+    /// Adds the next record, which must satisfy [`LogIds::takes`].
     pub(crate) fn push(&mut self, id: LogId) {
         let same = self
             .runs
@@ -134,16 +134,16 @@ impl LogIds {
     }
 }
 
-/// A place where a reader can start.
+/// A position where a reader can start, with the index of the record there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) first_index: u64,
-    /// No record lies at byte 0: that says that the places of that whole segment are not in memory, its summary has them.
+    /// No record is at byte 0. That offset marks a placeholder: the editlog's places are in its summary, not in memory.
     pub(crate) at: Position,
 }
 
 impl Place {
-    /// The place that stands for all those of a segment, whose first live record is `first_index`.
+    /// Returns the placeholder for all places of an editlog whose first live record is `first_index`.
     pub(crate) const fn somewhere_in(segment: u32, first_index: u64) -> Self {
         Place {
             first_index,
@@ -151,23 +151,23 @@ impl Place {
         }
     }
 
-    /// Whether it stands for all those of its segment.
+    /// Whether this is the placeholder for all places of its editlog.
     pub(crate) const fn is_somewhere(&self) -> bool {
         self.at.offset == 0
     }
 }
 
-/// Places, in the order of the log. The live records from one place's index up to the next one's lie one
-/// behind the other from that place on, with none but control records between them.
+/// The places, in log order. From each place, the live records up to the next place's index follow each other in the file, with only
+/// control records between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
     pub(crate) list: Vec<Place>,
-    /// The next record does not lie behind the last one noted: it must have a place of its own.
+    /// Whether the next record needs a new place, because it does not directly follow the last noted record.
     broken: bool,
 }
 
 impl Places {
-    /// Has one place stand for all those of `segment`, which come last.
+    /// Replaces the places of `segment` with one placeholder. They must be last in the list.
     pub(crate) fn fold(&mut self, segment: u32) {
         let of_others = self.list.iter().rposition(|p| p.at.segment != segment);
         let from = of_others.map_or(0, |last| last + 1);
@@ -178,7 +178,7 @@ impl Places {
         }
     }
 
-    /// The places of a sealed segment.
+    /// Wraps the places of a sealed editlog.
     pub(crate) const fn from_list(list: Vec<Place>) -> Self {
         Places { list, broken: false }
     }
@@ -203,17 +203,17 @@ impl Places {
         self.broken = true;
     }
 
-    /// Forgets the places in segments before `segment`.
+    /// Removes the places in editlogs before `segment`.
     pub(crate) fn trim(&mut self, segment: u32) {
         self.list.retain(|p| p.at.segment >= segment);
     }
 
-    /// A record is nowhere: the next one must have a place of its own.
+    /// Notes a missing record, so that the next record gets a new place.
     pub(crate) fn miss(&mut self) {
         self.broken = true;
     }
 
-    /// The place from which `index` is found, and the index up to which that place serves (exclusive).
+    /// Returns the place from which to search for `index`, and the first index that this place does not cover.
     pub(crate) fn find(&self, index: u64) -> Option<(Place, u64)> {
         let next = self.list.partition_point(|p| p.first_index <= index);
         let place = *self.list.get(next.checked_sub(1)?)?;
@@ -221,14 +221,14 @@ impl Places {
     }
 }
 
-/// What one segment does to the log when it is replayed behind the segments before it.
+/// The changes that one editlog makes to the log of the editlogs before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentLog {
-    /// First, everything from here on is removed. `None` when nothing is.
+    /// The index from which the editlog first truncates the log, if it does.
     pub(crate) removes_from: Option<u64>,
-    /// Then these records follow.
+    /// The records that it then appends.
     pub(crate) ids: LogIds,
-    /// Where they are.
+    /// The places of these records.
     pub(crate) places: Places,
     /// The highest known committed end.
     pub(crate) committed_end: u64,
@@ -240,13 +240,13 @@ impl SegmentLog {
         self.places.note(id.index, at);
     }
 
-    /// A record that should be here and can't be read: its place in the log is kept, so that those behind it have theirs.
+    /// Notes a record that can't be read. It keeps its index, so that later records keep theirs.
     pub(crate) fn miss(&mut self, id: LogId) {
         self.ids.push(id);
         self.places.miss();
     }
 
-    /// Whether the records of `patch` may come next, `before` being the log before this segment.
+    /// Whether the records of `patch` may come next. `before` is the log before this editlog.
     pub(crate) fn takes_all(&self, before: &LogIds, patch: &Patch) -> bool {
         let ids = || patch.records.iter().map(|(id, _)| *id);
         let dense = ids()
@@ -261,7 +261,7 @@ impl SegmentLog {
         self.places.truncate(first_removed);
     }
 
-    /// The index behind the last live record, `before` being the log before this segment.
+    /// Returns the index after the last live record. `before` is the log before this editlog.
     pub(crate) fn next_index(&self, before: &LogIds) -> u64 {
         if self.ids.runs.is_empty() {
             self.removes_from
@@ -271,7 +271,7 @@ impl SegmentLog {
         }
     }
 
-    /// Whether a record of this id may come next in this segment, `before` being the log before it.
+    /// Whether a record with this id may come next in this editlog. `before` is the log before this editlog.
     pub(crate) fn takes(&self, before: &LogIds, id: LogId) -> bool {
         if !self.ids.runs.is_empty() {
             return self.ids.takes(id);
@@ -289,7 +289,7 @@ impl SegmentLog {
     }
 }
 
-/// The whole log.
+/// The index of the whole log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogIndex {
     pub(crate) ids: LogIds,
@@ -298,7 +298,7 @@ pub(crate) struct LogIndex {
 }
 
 impl LogIndex {
-    /// Replays one segment behind the others. `false`, with nothing changed, when it doesn't fit.
+    /// Applies the next editlog to the index. Returns `false` and changes nothing if the editlog does not continue the log.
     #[must_use]
     pub(crate) fn absorb(&mut self, segment: &SegmentLog) -> bool {
         let mut ids = self.ids.clone();

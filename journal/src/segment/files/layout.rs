@@ -1,7 +1,7 @@
-//! Where each segment's bytes lie: in a file of its own, or as a part of a merged one.
+//! Tracks where each editlog is stored: in its own file, or as a part of a merged file.
 //!
-//! Whoever reads a segment asks here first, each time: it may be moved while the log is in use. One that is open already stays
-//! readable, whatever becomes of its name.
+//! A merge may move an editlog while the log is in use, so readers look it up here every time. An open file stays readable after it is
+//! renamed or removed.
 
 use super::file;
 use super::merged::Merged;
@@ -11,11 +11,11 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
-/// Where one segment lies.
+/// The location of one editlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lies {
     pub(crate) path: Arc<Path>,
-    /// Which part of the file it is, where it has not all of it.
+    /// The editlog's part of a merged file, or `None` if it has its own file.
     pub(crate) part: Option<Part>,
 }
 
@@ -27,14 +27,14 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Behind it, in the file.
+    /// Returns the byte offset just after this part.
     pub(crate) fn end(self) -> u64 {
         self.from + u64::from(self.bytes)
     }
 }
 
 impl Lies {
-    /// In a file of its own; a patch, if the number says so.
+    /// Returns the location of an editlog or patch in its own file.
     pub(crate) fn alone(dir: &Path, number: u32) -> Self {
         Lies {
             path: file::path_of(dir, number).into(),
@@ -46,13 +46,13 @@ impl Lies {
         Ok(part_of(&files.open(&self.path, mode)?, self.part))
     }
 
-    /// Where in the file byte `offset` of the segment is.
+    /// Converts `offset` within the editlog to an offset within the file.
     pub(crate) fn byte(&self, offset: u32) -> u64 {
         self.part.map_or(0, |part| part.from) + u64::from(offset)
     }
 }
 
-/// The `part` of `file`, as a file.
+/// Returns the `part` of `file` as a file of its own.
 pub(crate) fn part_of(file: &Arc<dyn File>, part: Option<Part>) -> Arc<dyn File> {
     let file = file.clone();
     match part {
@@ -61,7 +61,7 @@ pub(crate) fn part_of(file: &Arc<dyn File>, part: Option<Part>) -> Arc<dyn File>
     }
 }
 
-/// A part of a file, to be read as if it were all of one. Never to be written to: no segment within a merged file goes on.
+/// A part of a file that reads like a whole file. It is read-only, because an editlog in a merged file never grows.
 struct PartFile {
     file: Arc<dyn File>,
     part: Part,
@@ -104,40 +104,40 @@ impl File for PartFile {
     }
 }
 
-/// Where the segments of a log lie.
+/// The locations of a log's editlogs.
 #[derive(Clone, Default)]
 pub(crate) struct Layout {
-    /// Those that have no file of their own.
+    /// The editlogs that are in merged files.
     pub(crate) merged: BTreeMap<u32, Lies>,
-    /// Where each sealed segment ends, as the header behind it says.
+    /// The end of each sealed editlog, according to the next editlog's header.
     pub(crate) ends: BTreeMap<u32, u32>,
-    /// How often anything was moved.
+    /// The number of merges and trims so far.
     pub(crate) moves: u64,
-    /// Who has which segment's file open.
+    /// The files that readers have opened, each with its editlog's number.
     pub(crate) opened: Vec<(u32, Weak<dyn File>)>,
 }
 
 impl Layout {
-    /// Where segment or patch `number` lies in `dir`.
+    /// Returns the location of editlog or patch `number` in `dir`.
     pub(crate) fn find(&self, dir: &Path, number: u32) -> Lies {
         let merged = self.merged.get(&number).cloned();
         merged.unwrap_or_else(|| Lies::alone(dir, number))
     }
 
-    /// Forgets the segments before `segment`.
+    /// Forgets the editlogs before `segment`.
     pub(crate) fn trim(&mut self, segment: u32) {
         self.merged.retain(|number, _| *number >= segment);
         self.ends.retain(|number, _| *number >= segment);
         self.moves += 1;
     }
 
-    /// Whether anybody who asked here has the own file of `number` open.
+    /// Whether a registered reader has the file of editlog `number` open.
     pub(crate) fn is_open(&self, number: u32) -> bool {
         let mut opened = self.opened.iter();
         opened.any(|(of, file)| *of == number && file.strong_count() > 0)
     }
 
-    /// From now on the segments of `merged` lie there.
+    /// Records that the editlogs of `merged` are now in that file.
     pub(crate) fn adopt(&mut self, dir: &Path, merged: &Merged) {
         let lie = merged
             .lie(dir)

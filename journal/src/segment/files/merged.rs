@@ -1,8 +1,7 @@
-//! Merged editlogs: adjacent sealed segments in one file, each as it was, byte for byte.
+//! Defines merged files, which hold adjacent sealed editlogs, unchanged byte for byte.
 //!
-//! A merged file begins with a table that says which segments follow; beside it lies a file with the same table, so that
-//! one of both may rot or be lost. What the segments hold is read, judged and repaired as if each had its own file: no
-//! record knows that it was moved, and so no checksum changes.
+//! A merged file begins with a table of its editlogs. A `contents-` file holds a copy of the table, so either copy may be corrupted or
+//! lost. Each editlog is read, checked and repaired as if it had its own file. Records keep their positions, so no checksum changes.
 
 use super::file;
 use super::layout::{Lies, Part};
@@ -17,24 +16,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"RDBTMERG";
-/// The table, and each segment, begin at a multiple of this.
+/// The table and each editlog begin at a multiple of this.
 const ALIGN: u64 = SEGMENT_HEADER_BYTES as u64;
 const ENTRIES_AT: usize = 24;
 const ENTRY_BYTES: usize = 16 + HEADER_FRONT_BYTES;
-/// Segments in one file at most.
+/// The maximum number of editlogs in one file.
 pub(crate) const MEMBERS_MAX: usize = 1024;
 
-/// One segment of a merged file.
+/// One editlog of a merged file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) header: SegmentHeader,
     /// Checksum of the header's block.
     pub(crate) header_crc: u32,
-    /// Where it ends, as the next segment's header says; what its file had behind that is no part of the log.
+    /// The editlog's length, according to the next editlog's header. Any later bytes of its original file are not part of the log.
     pub(crate) bytes: u32,
 }
 
-/// What a merged file consists of: segments with consecutive numbers, at least one.
+/// The table of a merged file: one or more editlogs with consecutive numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Merged {
     members: Vec<Member>,
@@ -44,14 +43,14 @@ fn table_bytes(members: usize) -> usize {
     (ENTRIES_AT + members * ENTRY_BYTES + 4).next_multiple_of(ALIGN as usize)
 }
 
-/// How many segments a table says that there are, if that can be.
+/// Returns the number of editlogs that a table claims, or 0 if that number is impossible.
 fn count(table: &[u8]) -> usize {
     let count = table.get(..ENTRIES_AT).map_or(0, |b| get_u32(b, 12)) as usize;
     if count > MEMBERS_MAX { 0 } else { count }
 }
 
 impl Merged {
-    /// `None` unless there are any, not too many, and their numbers follow one another.
+    /// Returns `None` if `members` is empty or too long, if their numbers are not consecutive, or if one is shorter than a header.
     pub(crate) fn new(members: Vec<Member>) -> Option<Self> {
         let first = members.first()?.header.segment;
         let dense = (u64::from(first)..)
@@ -60,12 +59,12 @@ impl Merged {
         (dense && members.len() <= MEMBERS_MAX).then_some(Merged { members })
     }
 
-    /// The segments' numbers.
+    /// Returns the editlogs' numbers.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u32> {
         self.members.iter().map(|m| m.header.segment)
     }
 
-    /// The first and the last segment's number.
+    /// Returns the numbers of the first and the last editlog.
     pub(crate) fn range(&self) -> (u32, u32) {
         let number = |m: Option<&Member>| m.map_or(0, |m| m.header.segment);
         (number(self.members.first()), number(self.members.last()))
@@ -85,7 +84,7 @@ impl Merged {
         b
     }
 
-    /// Reads [`Merged::encode`]'s bytes, and ignores what follows them.
+    /// Decodes the output of [`Merged::encode`], and ignores any bytes after it.
     pub(crate) fn decode(b: &[u8]) -> Result<Self, HeaderError> {
         let count = count(b);
         let bytes = table_bytes(count);
@@ -103,7 +102,7 @@ impl Merged {
         members.and_then(Merged::new).ok_or(HeaderError::Damaged)
     }
 
-    /// Each segment, and which part of the file it is.
+    /// Returns each editlog with its part of the file.
     fn parts(&self) -> impl Iterator<Item = (&Member, Part)> {
         let mut from = table_bytes(self.members.len()) as u64;
         self.members.iter().map(move |member| {
@@ -116,7 +115,7 @@ impl Merged {
         })
     }
 
-    /// Each segment, and where it lies in a merged file of `dir`.
+    /// Returns each editlog with its location, for a merged file in `dir`.
     pub(crate) fn lie(&self, dir: &Path) -> impl Iterator<Item = (&Member, Lies)> {
         let path: Arc<Path> = path_of(dir, self.range()).into();
         self.parts().map(move |(member, part)| {
@@ -125,13 +124,13 @@ impl Merged {
         })
     }
 
-    /// Length of the file.
+    /// Returns the length of the merged file.
     pub(crate) fn file_bytes(&self) -> u64 {
         let last = self.parts().last();
         last.map_or(0, |(_, part)| part.end().next_multiple_of(ALIGN))
     }
 
-    /// Makes the file beside: the table once more, durable under its name before this returns.
+    /// Durably publishes the `contents-` file, which holds the copy of the table.
     pub(crate) fn write_beside(&self, files: &dyn Files, dir: &Path) -> Result<(), Failure> {
         let path = beside(dir, self.range());
         let table = self.encode();
@@ -143,19 +142,19 @@ impl Merged {
     }
 }
 
-/// Where the merged file of these segments lies.
+/// Returns the path of the merged file for this range of editlogs.
 pub(crate) fn path_of(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
     dir.join(format!("{}{first:010}-{last:010}", file::PREFIX))
 }
 
-/// Where the file beside it lies.
+/// Returns the path of the `contents-` file for this range of editlogs.
 pub(crate) fn beside(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
     dir.join(format!("{BESIDE_PREFIX}{first:010}-{last:010}"))
 }
 
 const BESIDE_PREFIX: &str = "contents-";
 
-/// Of which segments `name` is the merged file, or the file beside it.
+/// Parses the range of editlogs from the name of a merged file or a `contents-` file.
 pub(crate) fn range_of(name: &str) -> Option<(u32, u32)> {
     let range = name
         .strip_prefix(file::PREFIX)
@@ -166,19 +165,19 @@ pub(crate) fn range_of(name: &str) -> Option<(u32, u32)> {
     (range.0 <= range.1).then_some(range)
 }
 
-/// A merged file of a directory, as it was found.
+/// The state in which a merged file was found on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) merged: Merged,
-    /// Length of the file; `None` where it is gone.
+    /// The file's length, or `None` if the file is missing.
     file_bytes: Option<u64>,
-    /// The table in the file is damaged, or gone with it.
+    /// Whether the table in the merged file is damaged or missing.
     front_is_spoilt: bool,
-    /// The table beside it is damaged or gone.
+    /// Whether the `contents-` file is damaged or missing.
     beside_is_spoilt: bool,
 }
 
-/// A table, `None` where it is damaged or gone; and the length of the file that begins with it, if there is one.
+/// Reads the table at the start of `path`. Returns the table unless it is damaged or missing, and the file's length if the file exists.
 fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>), OpenError> {
     let io = |verb| OpenError::io(verb, path);
     let file = match files.open(path, Mode::Read) {
@@ -199,7 +198,7 @@ fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>),
         }
         Ok(front)
     };
-    // The first block tells how many blocks there are: what lies behind the table is not its concern.
+    // The first block gives the table's length. Read no further, so that damage after the table does not affect it.
     let mut table = front(ALIGN as usize)?;
     let bytes = table_bytes(count(&table));
     if bytes > ALIGN as usize {
@@ -216,12 +215,12 @@ fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>),
     }
 }
 
-/// Of which segments `path` is the merged file, or the file beside it.
+/// Parses the range of editlogs from the path of a merged file or a `contents-` file.
 pub(crate) fn range_at(path: &Path) -> Option<(u32, u32)> {
     range_of(path.file_name()?.to_str()?)
 }
 
-/// Of which segments there are merged files, or files beside such, among `names`: those of fewest segments first.
+/// Returns the ranges of the merged files and `contents-` files among `names`, shortest range first.
 pub(crate) fn ranges(names: &[String]) -> Vec<(u32, u32)> {
     let mut ranges: Vec<_> = names.iter().filter_map(|n| range_of(n)).collect();
     ranges.sort_unstable_by_key(|(first, last)| (last - first, *first));
@@ -229,10 +228,10 @@ pub(crate) fn ranges(names: &[String]) -> Vec<(u32, u32)> {
     ranges
 }
 
-/// The merged file of these segments.
+/// Reads both tables of the merged file for `range`.
 ///
 /// # Errors
-/// What the operating system says; [`OpenError::Rot`] if both copies of the table are damaged or gone.
+/// When a file can't be read or has an unknown version. [`OpenError::Rot`] if both copies of the table are damaged or missing.
 pub(crate) fn find_one(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<Found, OpenError> {
     let path = path_of(dir, range);
     let of_this = |m: &Merged| m.range() == range;
@@ -255,29 +254,29 @@ pub(crate) fn find_one(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Resu
 }
 
 impl Found {
-    /// Its file's name.
+    /// Returns the merged file's name.
     pub(crate) fn name(&self) -> String {
         let path = path_of(Path::new(""), self.merged.range());
         path.display().to_string()
     }
 
-    /// Whether it has all of a part, as far as its length tells.
+    /// Whether the file is long enough to hold all of `part`.
     pub(crate) fn has(&self, part: Part) -> bool {
         self.file_bytes.is_some_and(|len| part.end() <= len)
     }
 
-    /// Whether it has all of its segments.
+    /// Whether the file is long enough to hold all of its editlogs.
     pub(crate) fn is_whole(&self) -> bool {
         self.merged.parts().all(|(_, part)| self.has(part))
     }
 
-    /// Whether a copy of its table is damaged or gone.
+    /// Whether a copy of the table is damaged or missing.
     pub(crate) fn is_spoilt(&self) -> bool {
         self.front_is_spoilt || self.beside_is_spoilt
     }
 
-    /// Makes again what is damaged or gone of its tables; in its place, where there is one: a crash meanwhile leaves it damaged,
-    /// as it is.
+    /// Rewrites each damaged or missing copy of the table. The copy in the merged file is overwritten in place: a crash can only leave it
+    /// damaged, as it was before.
     pub(crate) fn mend(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
         if self.front_is_spoilt {
             let path = path_of(dir, self.merged.range());
@@ -296,7 +295,7 @@ impl Found {
     }
 }
 
-/// Removes the merged file of these segments, and the file beside it. Durable once the directory is synced.
+/// Removes the merged file for `range` and its `contents-` file. The removal is durable once the directory is synced.
 pub(crate) fn remove(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<(), Failure> {
     file::remove(files, &path_of(dir, range))?;
     file::remove(files, &beside(dir, range))

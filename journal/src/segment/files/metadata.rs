@@ -1,8 +1,8 @@
-//! A key-value store for what can be rebuilt: summaries of sealed segments, and checkpoints of what the log says.
+//! A key-value store for data that can be rebuilt: summaries of sealed editlogs, and checkpoints of the state machine.
 //!
-//! An implementation MUST return a value that was put under the key at some time, or none; callers check
-//! what they get, so it SHOULD keep the newest but MAY lose anything at any time, a crash above all. Losing
-//! or garbling all of it costs a rescan, never data: nothing that consensus rests on may be kept here.
+//! An implementation MUST return either nothing or a value that was once stored under the key. It SHOULD keep the newest value, but MAY
+//! lose anything at any time, especially in a crash. Callers check every value. Losing or corrupting the whole store costs a rescan but no
+//! data, so consensus must not depend on anything here.
 
 use crate::segment::mutex::lock;
 use std::collections::BTreeMap;
@@ -16,37 +16,38 @@ pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// A store of rebuildable data.
 pub trait Metadata: Send + Sync {
-    /// The value under `key`.
+    /// Returns the value under `key`.
     ///
     /// # Errors
-    /// When the store can't be read; the caller rebuilds.
+    /// When the store can't be read. The caller then rebuilds the value.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// Puts `value` under `key`.
+    /// Stores `value` under `key`.
     ///
     /// # Errors
-    /// When the store can't be written; the caller goes on without.
+    /// When the store can't be written. The caller then continues without the value.
     fn put(&self, key: &[u8], value: &[u8]) -> io::Result<()>;
 
-    /// Removes `key`, if it is there.
+    /// Removes `key` if it exists.
     ///
     /// # Errors
-    /// When the store can't be written; the caller goes on.
+    /// When the store can't be written. The caller then continues.
     fn remove(&self, key: &[u8]) -> io::Result<()>;
 
-    /// The last of the keys from `from` to `to`, both included, and its value.
+    /// Returns the last key from `from` to `to`, inclusive, with its value.
     ///
     /// # Errors
-    /// When the store can't be read; the caller rebuilds.
+    /// When the store can't be read. The caller then rebuilds the value.
     fn last_between(&self, from: &[u8], to: &[u8]) -> io::Result<Option<KeyValue>>;
 
-    /// Hands everything to the operating system. Not a promise of durability.
+    /// Passes all changes to the operating system. It does not guarantee durability.
     ///
     /// # Errors
     /// When the store can't be written.
     fn flush(&self) -> io::Result<()>;
 
-    /// Called from time to time, by a thread that may block: a store that does without its disk SHOULD try again to have it.
+    /// Lets a store recover its disk. A store that has fallen back to memory SHOULD try its disk again here. A thread that may block calls
+    /// this periodically.
     fn revive(&self) {}
 
     /// Whether [`Metadata::revive`] may have something to do. An idle log stops calling it once this is false.
@@ -55,7 +56,7 @@ pub trait Metadata: Send + Sync {
     }
 }
 
-/// Removes the keys from `from` to `to`, both included. A failure only costs room, so it is logged.
+/// Removes the keys from `from` to `to`, inclusive. A failure only wastes space, so it is just logged.
 pub(crate) fn forget_between(metadata: &dyn Metadata, from: &[u8], to: &[u8]) {
     let remove_all = || {
         let mut to = to.to_vec();
@@ -70,7 +71,7 @@ pub(crate) fn forget_between(metadata: &dyn Metadata, from: &[u8], to: &[u8]) {
     }
 }
 
-/// A map in memory: the twin for tests, and a store that is always lost at a restart.
+/// An in-memory store, for tests and as a fallback. Every restart loses its contents.
 #[derive(Debug, Default)]
 pub struct MapMetadata(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
 
@@ -79,7 +80,7 @@ impl MapMetadata {
         lock(&self.0)
     }
 
-    /// Everything in it, in the order of the keys.
+    /// Returns all entries in key order.
     #[cfg(test)]
     pub(crate) fn all(&self) -> Vec<KeyValue> {
         let map = self.map();
@@ -120,24 +121,23 @@ impl Metadata for MapMetadata {
     }
 }
 
-/// Memory that sled's page cache may take, bytes.
+/// The size limit of sled's page cache, in bytes.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// sled, in a directory of its own; and memory for as long as that can't be used.
+/// A sled database in its own directory, which falls back to memory while sled is unusable.
 ///
-/// sled writes when it opens, and a write that fails is its last. So on a full disk, or on one where another process has the
-/// store, what is kept goes to memory, and to sled again once that opens ([`Metadata::revive`]). Nothing that sled does, nor a panic of
-/// it, ends the log's threads.
+/// sled writes when it opens, and stops for good after a failed write. If the disk is full or another process has the database, values
+/// therefore go to memory. They move to sled once it opens again ([`Metadata::revive`]). No error or panic in sled ends the log's threads.
 #[derive(Debug)]
 pub struct SledMetadata {
     dir: PathBuf,
-    /// With the first use: by then whoever opens the log has locked its directory.
+    /// Opens sled at the first use. By then the log's directory is locked.
     opened: Once,
-    /// `None` while it can't be used.
+    /// `None` while sled is unusable.
     db: RwLock<Option<sled::Db>>,
-    /// It failed. Dropping it may take long, or for ever if one of its threads panicked.
+    /// A database that has failed. Dropping it may take long, or forever if one of its threads has panicked.
     failed: Mutex<Option<sled::Db>>,
-    /// What was put meanwhile.
+    /// The values that were stored while sled was unusable.
     memory: MapMetadata,
     /// Held during a revival: many journals may share the store.
     reviving: Mutex<()>,
@@ -150,7 +150,7 @@ impl Drop for SledMetadata {
 }
 
 impl SledMetadata {
-    /// The store at `dir`. One that is damaged is removed and begun anew: nothing in it is needed.
+    /// Returns the store at `dir`. A damaged store is removed and recreated when it opens, because its contents can be rebuilt.
     pub fn new(dir: &Path) -> Self {
         SledMetadata {
             dir: dir.to_owned(),
@@ -188,7 +188,7 @@ impl SledMetadata {
         open()
     }
 
-    /// What `of_sled` gives; or what `of_memory` does, while sled can't be used, which is so from its first error on.
+    /// Runs `of_sled`, or `of_memory` while sled is unusable. sled becomes unusable at its first error.
     fn kept<T>(
         &self,
         of_sled: impl FnOnce(&sled::Db) -> sled::Result<T>,
@@ -212,7 +212,7 @@ impl SledMetadata {
     }
 }
 
-/// What a damaged store says becomes `InvalidData`: sled panics on some kinds of damage, and on some failed writes.
+/// Calls sled, and turns its damage reports and panics into `InvalidData`. sled panics on some kinds of damage and on some failed writes.
 fn contained<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     match std::panic::catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(done)) => Ok(done),
@@ -244,7 +244,8 @@ impl Metadata for SledMetadata {
 
     fn remove(&self, key: &[u8]) -> io::Result<()> {
         let in_memory = |memory: &MapMetadata| {
-            // What is on the disk can't be changed, and must not come back: a summary is removed to have its segment read again.
+            // Remove the whole database, because the key can't be removed from it and must not come back. For example, a summary is removed
+            // to force a rescan of its editlog.
             match std::fs::remove_dir_all(&self.dir) {
                 Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
                 _ => {}
@@ -282,13 +283,13 @@ impl Metadata for SledMetadata {
             return;
         }
         let failed = lock(&self.failed).take();
-        // It lets go of its files. It may panic once more.
+        // Dropping the failed database closes its files. It may panic again.
         drop(std::panic::catch_unwind(AssertUnwindSafe(|| drop(failed))));
         let Ok(db) = Self::try_open(&self.dir) else { return };
         let mut place = self.db.write().unwrap_or_else(PoisonError::into_inner);
         let kept = std::mem::take(&mut *self.memory.map());
         for (key, value) in kept {
-            // It may be lost at any time, also here.
+            // The store may lose values at any time, so it may lose them here too.
             if contained(|| db.insert(key, value)).is_err() {
                 return;
             }

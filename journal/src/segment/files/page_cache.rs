@@ -1,20 +1,19 @@
-//! What the log no longer needs in the operating system's cache.
+//! Drops older parts of the log from the operating system's page cache.
 //!
-//! The newest records are in the log's own memory, and a journal is read again only by who is far behind. Left alone, the
-//! operating system would keep all that was written until its memory is full, and evict for it what others on the machine
-//! use, Redis first of all; and the log itself would always write to pages that nobody has touched, which costs several
-//! times what writing to used ones does.
+//! The log keeps its newest records in its own memory, so only readers that are far behind read the files. By default, the system would
+//! cache all written data until memory is full, and evict the pages of other programs, above all Redis. The log would also always write to
+//! fresh pages, which costs several times as much as reusing pages.
 //!
-//! No file is held open for it: one that is trimmed meanwhile would keep its room.
+//! This module keeps no file open, because a trimmed file that is still open keeps its space.
 
 use super::file;
 use redoubt_env::files::{Files, Mode};
 use std::collections::VecDeque;
 use std::path::Path;
 
-/// Bytes behind the log's end that the operating system may keep.
+/// How many of the log's newest bytes may stay in the page cache.
 const KEPT_BYTES: u64 = 32 * 1024 * 1024;
-/// Bytes that are given up at once.
+/// How many bytes are dropped at a time.
 const PART_BYTES: u64 = 1024 * 1024;
 
 struct Part {
@@ -31,7 +30,7 @@ pub(crate) struct Behind {
 }
 
 impl Behind {
-    /// `from` to `to` of `segment`, whose file lies in `dir`, are synced.
+    /// Notes that bytes `from` to `to` of `segment` in `dir` are synced, and drops the oldest cached bytes.
     pub(crate) fn synced(&mut self, files: &dyn Files, dir: &Path, segment: u32, from: u64, to: u64) {
         self.bytes += to - from;
         match self.parts.back_mut() {
@@ -44,7 +43,7 @@ impl Behind {
             && let Some(part) = self.parts.pop_front()
         {
             self.bytes -= part.to - part.from;
-            // Merged or trimmed by now, if it is not there.
+            // A missing file has been merged or trimmed.
             if let Ok(file) = files.open(&file::path_of(dir, part.segment), Mode::Read) {
                 file.forget(part.from, part.to - part.from);
             }

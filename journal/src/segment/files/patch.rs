@@ -1,11 +1,10 @@
-//! Patches: what repair puts in the place of records that rotted.
+//! Stores patches, which hold the records that a repair fetched to replace corrupt ones.
 //!
-//! No byte of a segment is ever written twice, so a repaired range stays as it is, damaged, and a file of its own
-//! says what the log holds there: from a position where reading stops, so many records, then on at another position.
-//! Promises that a patch is there whole or not at all, and that it fits one place in one segment only. Written in the
-//! form of a segment whose number has its highest bit set, so that one reader reads both.
+//! No byte of an editlog is written twice, so a repaired range stays damaged. A separate file holds the records of that range, the position
+//! where reading stops, and the position where it resumes. A patch exists whole or not at all, and fits only one place in one editlog. It
+//! has the format of an editlog whose number has the highest bit set, so one reader handles both.
 //!
-//! A patch that is damaged itself is none: the gap that it closed is open again, and is closed by a new one.
+//! A damaged patch is ignored. Its gap is then open again, and a new patch closes it.
 
 use super::file;
 use crate::segment::record::error::{Failure, OpenError};
@@ -20,67 +19,67 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::Path;
 
-/// Set in the number of a patch, to tell it from a segment's.
+/// The bit that distinguishes a patch's number from an editlog's.
 pub(crate) const PATCH_BIT: u32 = 1 << 31;
 
-/// The leader in the id of a blank that keeps the place of a removed record: no node's record, to be given to none.
+/// The leader in the id of a blank that fills the index of a truncated record. No node wrote such a record, and it must never be served.
 pub(crate) const NOBODY: u64 = u64::MAX;
-/// The leader in the id of a record that is missing.
+/// The leader in the id of a missing record.
 pub(crate) const MISSING: u64 = u64::MAX - 1;
 
-/// A range of a segment that can't be read, and what must be known to close it.
+/// An unreadable range of an editlog, with the facts that its repair needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// Where reading stopped, and the checksum that the record there had to link to.
+    /// The position where reading stopped, and the checksum that the record there had to link to.
     pub(crate) from: Position,
     pub(crate) from_link: u32,
-    /// Where it goes on in the same segment, and what a record there links to.
+    /// The position in the same editlog where reading resumes, and the link of the record there.
     pub(crate) resume: Cursor,
-    /// The generation of the segment.
+    /// The editlog's generation.
     pub(crate) generation: u64,
-    /// What is missing begins with the removal of everything from here on.
+    /// If the gap began with a truncation, the first index that it removed.
     pub(crate) removes_from: Option<u64>,
-    /// The id of the last record before it.
+    /// The id of the last record before the gap.
     pub(crate) last: Option<LogId>,
-    /// The first index that is missing.
+    /// The first missing index.
     pub(crate) first: u64,
-    /// Behind the last one; `None` when nothing behind the gap tells, since only marks follow it.
+    /// The index after the last missing record. `None` if it is unknown, because only marks follow the gap.
     pub(crate) end: Option<u64>,
-    /// What was known to be committed by the records before it.
+    /// The committed end according to the records before the gap.
     pub(crate) committed_end: u64,
-    /// The term of the next record that was written behind it, wherever that is and whatever became of it.
+    /// The term of the first record that was written after the gap, in any editlog, even if it was truncated later.
     pub(crate) next_term: Option<u64>,
-    /// The lowest term of all records that were written behind it.
+    /// The lowest term of all records that were written after the gap.
     pub(crate) lowest_term: Option<u64>,
-    /// Later, everything from this index on was removed from the log.
+    /// The index from which the log was truncated after the gap was written.
     pub(crate) removed_from: Option<u64>,
     /// The id of the record before [`Gap::first_wanted`].
     pub(crate) before: Option<LogId>,
-    /// There is another gap before it in the log.
+    /// Whether the log has an earlier gap.
     pub(crate) behind_another: bool,
-    /// The file may have been cut short here, or is lost: nothing tells how much there was.
+    /// Whether the file may have been shortened here or is lost, so that the gap's length is unknown.
     pub(crate) cut_short: bool,
 }
 
 impl Gap {
-    /// Records that fit into it at most.
+    /// Returns the maximum number of records that fit in the gap.
     pub(crate) fn room(&self) -> u64 {
         u64::from(self.resume.offset.saturating_sub(self.from.offset) / RECORD_HEADER_BYTES)
     }
 
-    /// Where it begins: the segment's number, and the byte in it.
+    /// Returns where the gap begins: the editlog's number and the byte offset in it.
     pub fn place(&self) -> (u32, u32) {
         (self.from.segment, self.from.offset)
     }
 
-    /// The first index that is wanted of another node. None is missing before it, but the gap may have held a removal of
-    /// records before itself: so the other node's record before this index must be [`Gap::before`].
+    /// Returns the first index to fetch from a peer. No earlier record is missing, but the gap may have contained a truncation of earlier
+    /// records. The peer's record before this index must therefore be [`Gap::before`].
     pub fn first_wanted(&self) -> u64 {
         self.removed_from.map_or(self.first, |r| r.min(self.first))
     }
 
-    /// Behind the last index that is wanted. Where nothing behind the gap tells how many are missing: everything below
-    /// `committed_end`, what is committed by now, as far as the gap has room for records.
+    /// Returns the index after the last record to fetch. If the number of missing records is unknown, it includes all records below the
+    /// current `committed_end` that could fit in the gap.
     pub fn end_wanted(&self, committed_end: impl FnOnce() -> u64) -> u64 {
         let end = self.end.unwrap_or_else(|| {
             let room = match self.cut_short {
@@ -96,7 +95,7 @@ impl Gap {
             .max(self.first_wanted())
     }
 
-    /// What is missing, for people: of which segment, wherever that lies, and which records.
+    /// Describes the damaged editlog and the missing records for a message. It names no file, because the editlog may be in a merged one.
     pub fn describe(&self) -> String {
         let records = match self.end {
             Some(end) if end == self.first => "no record, or a removal".to_owned(),
@@ -110,30 +109,32 @@ impl Gap {
         )
     }
 
-    /// Whether it ends at the end of a file that may have been cut short: then it held as much as a file can hold, at most.
+    /// Whether the gap runs to the end of a file that may have been shortened. Only the maximum file size then limits its length.
     pub fn is_cut_short(&self) -> bool {
         self.cut_short
     }
 
-    /// Whether only a quorum can tell how many records are missing.
+    /// Whether only a quorum can determine how many records are missing.
     pub fn is_open_ended(&self) -> bool {
         self.end.is_none()
     }
 
-    /// The id that the record before [`Gap::first_wanted`] has, `None` at the log's beginning.
+    /// Returns the id of the record before [`Gap::first_wanted`], or `None` at the log's beginning.
     pub fn before(&self) -> Option<LogId> {
         self.before
     }
 
-    /// Whether it may be [`Gap::stepped_back`]: not while another gap is before it. That one may have held the removal which
-    /// made the records before this one other ones than those that stand here.
+    /// Whether [`Gap::stepped_back`] is allowed. It is not while an earlier gap is open. That gap may have contained the truncation that
+    /// explains why the records before this gap differ.
     pub fn may_step_back(&self) -> bool {
         !self.behind_another
     }
 
-    /// The same gap, seen from further down: this node's record at `index` is not the one that is committed, whose term
-    /// is `term`. If that is later than what stands behind the gap, all of this was removed later; else what is missing
-    /// began with a removal, and it went down to there. `before` is the record before `index`.
+    /// Returns this gap, extended back to `index`, where this node's record differs from the committed record. `term` is the committed
+    /// record's term, and `before` is the record before `index`.
+    ///
+    /// If `term` is higher than a term after the gap, the whole range was truncated later. Otherwise the gap began with a truncation down
+    /// to `index`.
     #[must_use]
     pub fn stepped_back(mut self, index: u64, term: u64, before: Option<LogId>) -> Gap {
         if self.is_later(term) {
@@ -145,60 +146,60 @@ impl Gap {
         self
     }
 
-    /// Whether a committed record of `term` proves that this node's record of its index, and all behind it, was removed
-    /// later: a record behind the gap is of an earlier term. Had the committed one stood there, it would have had to go before
-    /// that one could be written, whether above it or in its place.
+    /// Whether a committed record of `term` proves that this node's log was later truncated from that record's index on. It does if a
+    /// record after the gap has a lower term. That record could only have been written after the committed record was removed, whether its
+    /// index is higher or the same.
     pub fn is_later(&self, term: u64) -> bool {
         self.lowest_term.is_some_and(|behind| term > behind)
     }
 
-    /// The same gap, what is missing from `index` on having been removed later.
+    /// Returns this gap, noting that the missing records from `index` on were truncated later.
     #[must_use]
     pub fn removed_from(mut self, index: u64) -> Gap {
         self.removed_from = self.removed_from.into_iter().chain([index]).min();
         self
     }
 
-    /// The same gap, what was removed later being as `other` says.
+    /// Returns this gap with the same later truncation as `other`.
     #[must_use]
     pub fn removed_as(mut self, other: &Gap) -> Gap {
         self.removed_from = other.removed_from;
         self
     }
 
-    /// Whether the record before is itself missing: another gap must be closed first.
+    /// Whether the preceding record is missing too, so that another gap must be closed first.
     pub fn waits(&self) -> bool {
         self.before.is_some_and(|id| id.leader == MISSING)
     }
 
-    /// The term of all that is missing, if the records before and behind tell: then a record of that term and its index is
-    /// the missing one, whoever has it and whether or not it is committed. A log that has a term's later record has all
-    /// of that term's earlier ones, so nothing between the two was removed or is of another term.
+    /// Returns the term of all missing records, if the records on both sides of the gap have the same term. Any node's record with that
+    /// term and index is then the missing one, committed or not. A log that has a term's later record has all of its earlier ones, so the
+    /// gap held no truncation and no other term.
     pub fn term(&self) -> Option<u64> {
         let before = self.before.map(|id| id.term);
         before.filter(|term| self.next_term == Some(*term) && self.removed_from.is_none())
     }
 }
 
-/// What a patch says.
+/// The contents of a patch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Patch {
     pub(crate) number: u32,
-    /// Of the patch file itself.
+    /// The generation of the patch's own file.
     pub(crate) file_generation: u64,
     pub(crate) from: Position,
     pub(crate) from_link: u32,
     pub(crate) resume: Cursor,
-    /// Of the segment that it belongs to.
+    /// The generation of the patched editlog.
     pub(crate) generation: u64,
-    /// First, everything from here on is removed.
+    /// The index from which the patch first truncates the log, if it does.
     pub(crate) removes_from: Option<u64>,
-    /// The records, and where they lie in the patch's file; `None` for one that is still missing.
+    /// The records, with their positions in the patch's file. A record that is still missing has no position.
     pub(crate) records: Vec<(LogId, Option<Position>)>,
 }
 
 impl Patch {
-    /// What stands for `gap` while it is open: ids that no record has, so that whatever lies behind can be read.
+    /// Returns a stand-in patch for the open `gap`. Its ids belong to no real record, but they let the records after the gap be read.
     pub(crate) fn of_gap(gap: &Gap) -> Patch {
         let term = gap.last.map_or(0, |id| id.term);
         let missing = gap.first..gap.end.unwrap_or(gap.first);
@@ -220,8 +221,8 @@ impl Patch {
     }
 }
 
-/// Patches, the newest one of each place being the one that counts. Found by place: of a disk that rots all over there may
-/// be many, and each is looked for again and again.
+/// A set of patches, in which the newest patch for each place counts. They are indexed by place, because a failing disk may need many
+/// patches, and each is looked up often.
 #[derive(Debug, Default)]
 pub(crate) struct Patches {
     list: Vec<Patch>,
@@ -229,14 +230,14 @@ pub(crate) struct Patches {
 }
 
 impl Patches {
-    /// Adds one that is newer than all others.
+    /// Adds a patch that is newer than all others.
     pub(crate) fn push(&mut self, patch: Patch) {
         let place = (patch.generation, patch.from, patch.from_link);
         self.by_place.insert(place, self.list.len());
         self.list.push(patch);
     }
 
-    /// Takes out those that belong to segments before `segment`.
+    /// Removes and returns the patches of editlogs before `segment`.
     pub(crate) fn take_before(&mut self, segment: u32) -> Vec<Patch> {
         let all = std::mem::take(self).list.into_iter();
         let (stale, kept) = all.partition(|p| p.from.segment < segment);
@@ -245,24 +246,24 @@ impl Patches {
         stale
     }
 
-    /// The one that continues a segment of `generation` at `at`, behind a record with the checksum `link`.
+    /// Returns the patch that continues an editlog of `generation` at `at`, after a record with the checksum `link`.
     pub(crate) fn continuing(&self, generation: u64, at: Position, link: u32) -> Option<&Patch> {
         let found = self.by_place.get(&(generation, at, link))?;
         self.list.get(*found)
     }
 
-    /// Whether any belongs to `segment`.
+    /// Whether `segment` has any patch.
     pub(crate) fn any_in(&self, segment: u32) -> bool {
         self.list.iter().any(|p| p.from.segment == segment)
     }
 
-    /// All, oldest first.
+    /// Returns all patches, oldest first.
     pub(crate) fn all(&self) -> &[Patch] {
         &self.list
     }
 }
 
-/// Makes the patch that puts `records` into `gap`, durable under its name before this returns.
+/// Durably publishes a patch that fills `gap` with `records`.
 pub(crate) fn write(
     files: &dyn Files,
     dir: &Path,
@@ -296,7 +297,7 @@ pub(crate) fn write(
         leader: gap.generation,
         index: next_index,
     };
-    // What was removed later is nobody's any more; its place in the log is kept.
+    // Records that were truncated later may exist on no node. Blanks fill their indexes.
     let term = records.last().map(|r| r.id).or(gap.last).map_or(0, |id| id.term);
     let filler = (from_here..next_index).map(|index| {
         let id = LogId {
@@ -359,7 +360,7 @@ pub(crate) fn write(
     .map(drop)
 }
 
-/// The patches in `dir` that are whole, oldest first, and the highest number that any has.
+/// Returns the intact patches in `dir`, oldest first, and the highest number of any patch file.
 pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patches, u32), OpenError> {
     let names = files.list(dir).map_err(OpenError::io("list", dir))?;
     let (mut patches, mut highest) = (Patches::default(), 0);

@@ -1,11 +1,11 @@
-//! Files for what the log can't do without: a call that finds no room is made again until it finds some, instead of failing.
+//! Wraps the files for the log's essential writes. A call that finds no space is retried until it succeeds.
 //!
-//! A log that takes no more data in time has room in hand for what it writes itself (`spares.rs`). This is for the rest: a directory
-//! that needs one more block for a new name, a record that is longer than its segment, somebody else who takes what has just
-//! become free. First a spare segment makes way. When that does not help, the call waits: the node stays up and is read, says that
-//! it is full, and goes on once there is room.
+//! If the log stops admitting data in time, its spares cover its own writes (`spares.rs`). This module handles the other cases: a directory
+//! needs another block for a new name, a record is longer than its editlog, or another program takes space that was just freed. The call
+//! first removes a spare editlog. If that does not help, it waits for space. Meanwhile the node stays up, serves reads and reports that it
+//! is full.
 //!
-//! A sync is never made again, whatever it says: after a failed one nothing is known of what was written before it.
+//! A sync is never retried, whatever its error. After a failed sync, the state of the earlier writes is unknown.
 
 use super::spares::Space;
 use redoubt_env::files::{DirLock, File, Files, Mode, Volume, is_no_room};
@@ -13,7 +13,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Files that wait for room.
+/// A file system whose calls wait for space.
 pub(crate) struct PatientFiles {
     files: Arc<dyn Files>,
     space: Arc<Space>,
@@ -24,7 +24,7 @@ struct PatientFile {
     space: Arc<Space>,
 }
 
-/// Makes `call` until it finds room; it hears whether it is made again, since one that failed may have done what it was asked for.
+/// Retries `call` until it finds space. Its argument is true on a retry, because a failed call may have taken effect.
 fn patiently<T>(space: &Space, mut call: impl FnMut(bool) -> io::Result<T>) -> io::Result<T> {
     let mut again = false;
     loop {
@@ -105,7 +105,7 @@ impl File for PatientFile {
     }
 
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
-        // The same bytes at the same place: nothing that was written is written over.
+        // A retry writes the same bytes at the same position, so it changes no written byte.
         patiently(&self.space, |_| self.file.write_at(bufs, pos))
     }
 
@@ -121,7 +121,7 @@ impl File for PatientFile {
         patiently(&self.space, |_| self.file.set_len(len))
     }
 
-    /// Refused at once: whoever sets space aside can do without.
+    /// Fails at once if space is short, because callers can work without preallocation.
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.file.allocate(len)
     }

@@ -1,4 +1,4 @@
-//! The payloads of the two-slot files: the vote, and who this node is.
+//! Encodes the payloads of two of the two-slot files: the vote and the node's identity.
 
 use crate::segment::record::model::{ClusterMembershipSeed, Identity, SeedMember, Vote};
 use redoubt_types::{ClusterId, NodeId, ReplId};
@@ -14,7 +14,7 @@ pub(crate) const IDENTITY_MAGIC: [u8; 8] = *b"RDBTIDEN";
 
 const VOTE_BYTES: usize = 18;
 
-/// The payload for a vote; `None` is what a directory is formatted with.
+/// Encodes a vote. A newly formatted directory has the vote `None`.
 pub(crate) fn encode_vote(vote: Option<Vote>) -> Vec<u8> {
     let mut b = Vec::with_capacity(VOTE_BYTES);
     let v = vote.unwrap_or(Vote {
@@ -29,7 +29,7 @@ pub(crate) fn encode_vote(vote: Option<Vote>) -> Vec<u8> {
     b
 }
 
-/// Reads [`encode_vote`]'s bytes; the outer `None` means that they aren't.
+/// Decodes the output of [`encode_vote`]. The outer `None` means that the bytes are invalid.
 pub(crate) fn decode_vote(b: &[u8]) -> Option<Option<Vote>> {
     let mut r = Reader(b);
     let present = r.bool()?;
@@ -42,7 +42,7 @@ pub(crate) fn decode_vote(b: &[u8]) -> Option<Option<Vote>> {
     r.finish(present.then_some(vote))
 }
 
-/// The payload for an identity.
+/// Encodes an identity.
 pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
     let mut b = Vec::new();
     b.extend_from_slice(&identity.node.get().to_le_bytes());
@@ -61,7 +61,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
     b
 }
 
-/// Reads [`encode_identity`]'s bytes.
+/// Decodes the output of [`encode_identity`].
 pub(crate) fn decode_identity(b: &[u8]) -> Option<Identity> {
     let mut r = Reader(b);
     let node = NodeId::new(r.u64()?)?;
@@ -71,7 +71,7 @@ pub(crate) fn decode_identity(b: &[u8]) -> Option<Identity> {
 }
 
 fn put_text(b: &mut Vec<u8>, s: &str) {
-    // Longer texts than 64 KiB don't fit a slot either, which the caller has checked.
+    // The caller has checked that the payload fits in a slot, so no text exceeds 64 KiB.
     b.extend_from_slice(&(s.len() as u16).to_le_bytes());
     b.extend_from_slice(s.as_bytes());
 }

@@ -1,9 +1,10 @@
-//! A small value in a file with two slots, each a checksummed block of its own.
+//! Stores a small value in a file with two slots. Each slot is a block with its own checksum.
 //!
-//! Promises: what [`Slots::save`] returned `Ok` for is read again at every later start, whatever *one* of the
-//! two blocks suffers (H5); a crash within a save leaves the old or the new value. To promise the first, both
-//! slots hold the newest value before a save returns; with one synced slot per save, rot of that slot would
-//! bring back the value before it, which for a vote means voting twice in a term.
+//! Once [`Slots::save`] has returned `Ok`, every later start reads that value, even if *one* of the blocks is damaged (H5). A crash during
+//! a save leaves the old or the new value.
+//!
+//! Both slots hold the newest value before a save returns. If a save wrote only one slot, corruption of that slot would restore the
+//! previous value. The node could then vote twice in a term.
 
 use super::file;
 use crate::segment::record::error::{Failure, OpenError, from_failure};
@@ -15,14 +16,14 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes of a slot, and its distance to the other: a page, so that no sector and no page holds both.
+/// The size of a slot. It is one page, so that no sector or page holds both slots.
 pub(crate) const SLOT_BYTES: usize = 4096;
-/// Payload of a slot at most, bytes.
+/// The maximum size of a slot's payload.
 pub(crate) const SLOT_PAYLOAD_BYTES_MAX: usize = SLOT_BYTES - PAYLOAD_AT - 4;
 
 const PAYLOAD_AT: usize = 24;
 
-/// One slot's block.
+/// Encodes one slot's block.
 pub(crate) fn encode(magic: &[u8; 8], sequence: u64, payload: &[u8]) -> Vec<u8> {
     let mut b = vec![0; SLOT_BYTES];
     b[..8].copy_from_slice(magic);
@@ -34,7 +35,7 @@ pub(crate) fn encode(magic: &[u8; 8], sequence: u64, payload: &[u8]) -> Vec<u8> 
     b
 }
 
-/// A slot's sequence number and payload.
+/// Decodes a slot's sequence number and payload.
 pub(crate) fn decode(magic: &[u8; 8], block: &[u8]) -> Result<(u64, Vec<u8>), HeaderError> {
     check_block(block, SLOT_BYTES, magic)?;
     let end = PAYLOAD_AT + get_u32(block, 12) as usize;
@@ -50,15 +51,15 @@ pub(crate) struct Slots {
     file: Arc<dyn File>,
     magic: [u8; 8],
     sequence: u64,
-    /// The slot that is written first: never the only good one.
+    /// The slot to write first. It is never the only good slot.
     first: usize,
     /// The value that both slots hold.
     payload: Vec<u8>,
 }
 
 impl Slots {
-    /// Makes the file at `path` with `payload` in both slots, so that it is there whole or not at all; what a
-    /// crashed call left is replaced. The caller syncs the directory.
+    /// Creates the file at `path` with `payload` in both slots. The file appears whole or not at all. Replaces the remains of a crashed
+    /// call. The caller syncs the directory.
     pub(crate) fn create(
         files: &dyn Files,
         path: &Path,
@@ -89,8 +90,8 @@ impl Slots {
         })
     }
 
-    /// Opens the file and returns the newest value. When the slots differ, a crash came between them or one
-    /// is damaged: both hold the newest value again before this returns, since the process will act on it.
+    /// Opens the file and returns the newest value. The slots differ after a crash during a save, or if one is damaged. Both then get the
+    /// newest value before this returns, because the process will act on it.
     pub(crate) fn load(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Self, Vec<u8>), OpenError> {
         let io = |verb| OpenError::io(verb, path);
         let file = files.open(path, Mode::Write).map_err(io("open"))?;
@@ -103,8 +104,8 @@ impl Slots {
             first: read.stale.unwrap_or(0),
             payload: read.payload,
         };
-        // What was read may never have reached the disk: a process that was killed within a save leaves it in the page
-        // cache. It is durable before the other slot is touched, or a power cut could take both.
+        // A process that was killed during a save may have left the value only in the page cache. Sync it before writing the other slot, or
+        // a power cut could destroy both.
         if read.stale.is_none() || !redoubt_env::planted::on("h05_vote_copied_before_it_is_durable") {
             slots.file.sync_data().map_err(io("sync"))?;
         }
@@ -116,8 +117,8 @@ impl Slots {
         Ok((slots, payload))
     }
 
-    /// The newest value, and whether one of the slots is damaged. Changes nothing: whoever acts on the value MUST
-    /// [`Slots::load`] it.
+    /// Returns the newest value, and whether a slot is damaged. Changes nothing, so a caller that acts on the value MUST use
+    /// [`Slots::load`].
     pub(crate) fn peek(files: &dyn Files, path: &Path, magic: [u8; 8]) -> Result<(Vec<u8>, bool), OpenError> {
         let file = files
             .open(path, Mode::Read)
@@ -126,10 +127,10 @@ impl Slots {
         Ok((read.payload, read.damaged))
     }
 
-    /// Saves `payload` in both slots, one after the other, each synced before the next is touched.
+    /// Saves `payload` in both slots. It syncs the first slot before it writes the second.
     ///
     /// # Errors
-    /// When a write or sync fails, which is final.
+    /// When a write or sync fails, which is fatal.
     pub(crate) fn save(&mut self, payload: &[u8]) -> Result<(), Failure> {
         self.sequence += 1;
         self.payload = payload.to_vec();
@@ -142,10 +143,10 @@ impl Slots {
         self.write(1 - self.first, &block)
     }
 
-    /// Reads both slots again, and writes anew what differs from the value that was saved last. Returns whether any did.
+    /// Rereads both slots, and rewrites any that differs from the last saved value. Returns whether it rewrote a slot.
     ///
     /// # Errors
-    /// When a write or sync fails, which is final.
+    /// When a write or sync fails, which is fatal.
     pub(crate) fn mend(&mut self) -> Result<bool, Failure> {
         let block = encode(&self.magic, self.sequence, &self.payload);
         let mut mended = false;
@@ -173,14 +174,14 @@ impl Slots {
     }
 }
 
-/// What the two slots hold.
+/// The contents of the two slots.
 struct Read {
-    /// Of the newest value.
+    /// The sequence number of the newest value.
     sequence: u64,
     payload: Vec<u8>,
-    /// The slot that does not hold it.
+    /// The slot that lacks the newest value.
     stale: Option<usize>,
-    /// That one is damaged, and not just older.
+    /// Whether the stale slot is damaged, and not just older.
     damaged: bool,
 }
 
@@ -195,7 +196,7 @@ fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<Read, OpenError>
         block.and_then(|b| decode(&magic, b))
     };
     let (a, b) = (slot(0), slot(1));
-    // A slot of a newer version must not be taken for damage: the other one may be older.
+    // A slot of a newer format version must not count as damage, because the other slot may hold an older value.
     for s in [&a, &b] {
         if let Err(HeaderError::Version(found)) = s {
             let path = path.to_owned();

@@ -1,20 +1,20 @@
-//! Room on the disk (H4): what the log has in hand, so that a full disk stops data long before it stops the log.
+//! Reserves disk space (H4), so that a full disk stops new data long before it stops the log.
 //!
-//! The segments to come are made beforehand, as *spares*: files of zeros whose blocks are allotted, so that writing to them
-//! takes nothing more from the disk (on a file system that writes over what is there; one that never does, such as btrfs or
-//! ZFS, can still run out of space in them, and that is a failed write like any other). A spare becomes a segment by its
-//! header. When no more spares can be made, or not as fast as they are used, the room is low: whoever admits data has to stop
-//! then, and what is in hand is left for elections, leases and whatever else keeps the log alive. When that too comes to its
-//! end, the room is none.
+//! Future editlogs are created in advance as *spares*: preallocated files of zeros. Writing to a spare needs no further space. A
+//! copy-on-write file system such as btrfs or ZFS can still run out of space there, which is an ordinary failed write. A spare becomes an
+//! editlog when it gets a header.
 //!
-//! A file that the log no longer needs is made zeros again and becomes a spare too: so a log that is rid of as much as it writes
-//! takes nothing from the disk and gives nothing back.
+//! Space is *low* when spares can't be made, or not as fast as they are used. The node must then stop admitting data, and the reserve is
+//! left for elections, leases and other entries that keep the log alive. Space is *none* when the reserve runs out too.
 //!
-//! What frees the disk is the next base, which has to be written first (H4). So no spare is made of the room that it will need, as
-//! far as there is that much ([`NextBase`]).
+//! A file that the log no longer needs is zeroed and becomes a spare. A log that removes as much as it writes therefore neither allocates
+//! nor frees space.
 //!
-//! A call that the log can't do without may still find no room (`patient.rs`). What is in hand makes way for it then, and nothing new is
-//! made until it is through. The log can be trimmed meanwhile: the next beginning has a small spare of its own, [`FOR_BEGINNING`].
+//! Only the next base frees disk space, and it must be written first (H4). Spares therefore leave enough free space for that base, if the
+//! disk has that much ([`NextBase`]).
+//!
+//! An essential call may still find no space (`patient.rs`). Spares are then removed for it, and no new ones are made until it succeeds.
+//! The log can be trimmed meanwhile, because the next beginning has its own small spare, [`FOR_BEGINNING`].
 
 mod provide;
 
@@ -34,101 +34,102 @@ use tokio::sync::watch;
 
 const PREFIX: &str = "spare-";
 const USED_PREFIX: &str = "used-";
-/// What the log's next beginning is written into when the disk has no room for a file of its own.
+/// The spare that holds the log's next beginning if the disk has no space for a new file.
 const FOR_BEGINNING: &str = "spare-beginning";
-/// Its bytes at most; less where segments are smaller. The state goes there twice: a thousand events, and what retries are known by, take 100 KB.
+/// The size of the beginning's spare, unless editlogs are smaller. It holds the state twice. A thousand events and the data that identifies
+/// retries take 100 KB.
 const FOR_BEGINNING_BYTES: u64 = 512 * 1024;
-/// How long a call that found no room waits before it is made again.
+/// How long a call that found no space waits before its retry.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
-/// What is set aside for a segment beyond its length: marks, removals and a seal may follow its last record.
+/// The extra bytes that are preallocated for an editlog. Marks, truncations and a seal may follow its last record.
 const MARKS_BYTES: u64 = 4096;
-/// Spares at most, whatever the sizes of segments and reserve say.
+/// The maximum number of spares, regardless of the sizes of editlogs and the reserve.
 const SPARES_MAX: u64 = 64;
 
-/// How much room a log has.
+/// How much space a log has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Room {
-    /// As much as is ever kept in hand.
+    /// The reserve is complete.
     #[default]
     Plenty,
-    /// The disk gives no more: data MUST NOT be admitted, so that control entries have what is left.
+    /// No more spares can be made in time. Data MUST NOT be admitted, so that the reserve is left for control entries.
     Low,
-    /// Not even a batch of control entries is sure to fit: nothing MUST be appended.
+    /// Even a batch of control entries may not fit. Entries MUST NOT be appended.
     None,
 }
 
-/// How much room the next base will need.
+/// An estimate of the space that the next base will need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NextBase {
-    /// Bytes at least. With less than that free there is nothing to be kept: the log may have it.
+    /// The minimum, in bytes. If less is free, the base can't fit anyway, and the log may use the space.
     pub at_least: u64,
-    /// Bytes that it may come to; at least the former.
+    /// The maximum, in bytes. It is never below `at_least`.
     pub at_most: u64,
 }
 
 impl NextBase {
-    /// Whether `bytes` may be taken of what is free.
+    /// Whether the log may take `bytes` of the `free` bytes.
     const fn spares(self, bytes: u64, free: u64) -> bool {
         free < self.at_least || free >= self.at_most.saturating_add(bytes)
     }
 }
 
-/// A file that can become a segment.
+/// A file that can become an editlog.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Spare {
     pub(crate) path: PathBuf,
-    /// So many bytes of it are zeros; the rest is allotted only.
+    /// The number of bytes that are filled with zeros. The rest is only preallocated.
     pub(crate) filled: u64,
 }
 
 #[derive(Default)]
 struct State {
-    /// By number, each with its length.
+    /// The length of each spare, by its number.
     spares: BTreeMap<u32, u64>,
-    /// A file that was a segment, and how many bytes of it are zeros by now.
+    /// The number of a former editlog that is being recycled, and how many of its bytes are zeroed.
     used: Option<(u32, u64)>,
-    /// Of the next spare. None is used twice: what the writer has taken may still have its old name.
+    /// The next spare's number. No number is reused, because a spare that the writer has taken may still have its old name.
     next: u32,
-    /// The last attempt to make one failed.
+    /// Whether the last attempt to make a spare failed.
     refused: bool,
-    /// The disk has refused something since there was last plenty of room.
+    /// Whether the disk has refused a request since space was last plentiful.
     was_full: bool,
-    /// What is left of the segment that is written to, bytes.
+    /// The free bytes in the active editlog.
     active_left: u64,
     has_large_batches: bool,
     next_base: NextBase,
-    /// There is a spare for the next beginning.
+    /// Whether the spare for the next beginning exists.
     for_beginning: bool,
-    /// A call that the log can't do without found no room: whatever is free, or can be, is for that call.
+    /// Whether an essential call has found no space. All space that is free or can be freed goes to that call.
     is_claimed: bool,
-    /// It waits for room.
+    /// Whether that call is waiting for space.
     is_starved: bool,
-    /// Whether such a call waits at all: not before the log runs by itself, and not once it is to end.
+    /// Whether such a call may wait. It may not during the log's start or shutdown.
     waits: bool,
     is_over: bool,
 }
 
 impl State {
-    /// A number that no spare had.
+    /// Returns an unused number for a spare.
     const fn number(&mut self) -> u32 {
         self.next += 1;
         self.next - 1
     }
 }
 
-/// The spares of a log, and what room they make.
+/// A log's spares, and the space that they reserve.
 pub(crate) struct Space {
     files: Arc<dyn Files>,
     dir: PathBuf,
     segment_bytes: u64,
     reserve_bytes: u64,
-    /// Whether a thread makes spares.
+    /// Whether a background thread makes spares.
     is_provided: bool,
-    /// Held while a spare is filled, and while one is taken: one that becomes a segment must not get one more zero. Taken before
-    /// `state`, which is never held during I/O: the writer looks at it with every batch.
+    /// Held while a spare is filled or taken, so that no zeros are written to a spare that has become an editlog. It is locked before
+    /// `state`. `state` is never held during I/O, because the writer locks it for every batch.
     filling: Mutex<()>,
     state: Mutex<State>,
-    /// A call that found no room waits here.
+    /// A call that found no space waits here.
     taken: Condvar,
     provider: Duty,
     room: watch::Sender<Room>,
@@ -139,7 +140,7 @@ fn number_of(prefix: &str, name: &str) -> Option<u32> {
 }
 
 impl Space {
-    /// Takes over the spares that lie in `dir`.
+    /// Takes over the existing spares in `dir`.
     pub(crate) fn open(env: &Env, dir: &Path, options: &Options) -> io::Result<Space> {
         let files = env.files();
         let space = Space {
@@ -158,7 +159,7 @@ impl Space {
         let names = files.list(dir)?;
         for number in names.iter().filter_map(|n| number_of(PREFIX, n)) {
             let file = files.open(&space.path(number), Mode::Write)?;
-            // Its blocks may be gone with a restored copy, or the segments' size may be another one now.
+            // A restore from a backup may have dropped the preallocated blocks, or the editlog size may have changed.
             let fits = match file.taken()? > options.segment_bytes as u64 + MARKS_BYTES {
                 true => file.len().and_then(|len| file.set_len(len)),
                 false => Ok(()),
@@ -173,13 +174,13 @@ impl Space {
         }
         let mut used: Vec<u32> = names.iter().filter_map(|n| number_of(USED_PREFIX, n)).collect();
         let highest = found.keys().chain(&used).max().copied();
-        // How far it was made zeros is not known any more.
+        // It is unknown how much of the file was zeroed, so start again.
         let one = used.pop().map(|number| (number, 0));
         for number in used {
             files.remove(&space.used_path(number))?;
         }
         if space.is_provided {
-            // Before anything may need it.
+            // Make this spare before anything can need it.
             space.provide_for_beginning();
         }
         {
@@ -191,7 +192,7 @@ impl Space {
         Ok(space)
     }
 
-    /// The duty that is woken whenever [`Space::provide`] gets something to do.
+    /// Returns the duty that is woken whenever [`Space::provide`] has work.
     pub(crate) const fn provider(&self) -> &Duty {
         &self.provider
     }
@@ -200,8 +201,8 @@ impl Space {
         self.dir.join(format!("{USED_PREFIX}{number:010}"))
     }
 
-    /// Where a segment's file may be put that the log no longer needs, if that is of use; with the number for
-    /// [`Space::reuse`].
+    /// Returns a new path for an obsolete editlog, and the number to pass to [`Space::reuse`]. Returns `None` if no file can be recycled
+    /// now.
     pub(crate) fn place_for_used(&self) -> Option<(u32, PathBuf)> {
         let mut state = lock(&self.state);
         if state.used.is_some() || state.is_claimed {
@@ -211,8 +212,8 @@ impl Space {
         Some((number, self.used_path(number)))
     }
 
-    /// A file was put there. It MUST have that name durably, and no reader: what it holds is overwritten from now on, and under
-    /// its old name it would be taken for a segment.
+    /// Starts recycling the file that was moved to the path for `number`. The rename MUST be durable and the file MUST have no reader. It
+    /// is overwritten from now on, and under its old name it would be mistaken for an editlog.
     pub(crate) fn reuse(&self, number: u32) {
         lock(&self.state).used = Some((number, 0));
         self.taken.notify_all();
@@ -223,13 +224,13 @@ impl Space {
         self.dir.join(format!("{PREFIX}{number:010}"))
     }
 
-    /// Spares that are kept: the next segment, and the reserve.
+    /// Returns the number of spares to keep: the next editlog, plus the reserve.
     fn wanted(&self) -> usize {
         let reserve = self.reserve_bytes.div_ceil(self.segment_bytes.max(1));
         (1 + reserve).min(SPARES_MAX) as usize
     }
 
-    /// Takes a spare, the fullest of zeros; the caller makes it a segment, or removes it.
+    /// Takes the spare with the most zeros. The caller turns it into an editlog or removes it.
     pub(crate) fn take(&self) -> Option<Spare> {
         let _not_filled = lock(&self.filling);
         let mut state = lock(&self.state);
@@ -243,7 +244,7 @@ impl Space {
         })
     }
 
-    /// `left` bytes of the segment that is written to are still free, and allotted.
+    /// Notes that the active editlog has `left` free, preallocated bytes.
     pub(crate) fn active_has(&self, left: u64) {
         let mut state = lock(&self.state);
         let half = self.segment_bytes / 2;
@@ -254,24 +255,24 @@ impl Space {
         self.tell(&mut state);
     }
 
-    /// Spares are not filled with zeros while the writer's batches are large.
+    /// Notes whether the writer's batches are large. While they are, spares are not filled with zeros.
     pub(crate) fn batches_are_large(&self, are_large: bool) {
         if std::mem::replace(&mut lock(&self.state).has_large_batches, are_large) && !are_large {
             self.provider.wake();
         }
     }
 
-    /// Has the disk set aside all that a segment needs.
+    /// Preallocates all the space that an editlog needs.
     pub(crate) fn set_aside(&self, segment: &dyn File) -> io::Result<()> {
         let all = self.segment_bytes + MARKS_BYTES;
         match set_aside(&*self.files, &self.dir, segment, all) {
-            // One of an earlier version has no more, and is as good.
+            // A file from an earlier version lacks the extra bytes, and is good enough.
             Err(e) if is_no_room(e.kind()) && segment.taken()? >= self.segment_bytes => Ok(()),
             done => done,
         }
     }
 
-    /// The next base will need so much of the disk.
+    /// Sets how much free space to leave for the next base.
     pub(crate) fn keep_for(&self, next_base: NextBase) {
         lock(&self.state).next_base = next_base;
     }
@@ -283,14 +284,14 @@ impl Space {
         had.then(|| self.dir.join(FOR_BEGINNING))
     }
 
-    /// Makes that spare, if there is room.
+    /// Makes the spare for the next beginning, if there is space.
     fn provide_for_beginning(&self) {
         let path = self.dir.join(FOR_BEGINNING);
         let bytes = FOR_BEGINNING_BYTES.min(self.segment_bytes);
         let make = || {
             let file = match self.files.open(&path, Mode::Write) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                    // Asked first: else a full disk would be given a name, and lose it again, with every look.
+                    // Check first. Otherwise every attempt on a full disk would create a name and remove it again.
                     if self.files.volume(&self.dir)?.free < 2 * bytes {
                         return Err(io::ErrorKind::StorageFull.into());
                     }
@@ -304,13 +305,13 @@ impl Space {
         };
         match make() {
             Ok(()) => lock(&self.state).for_beginning = true,
-            // Made once there is more room.
+            // A later call makes the spare once there is more space.
             Err(_) => drop(self.files.remove(&path)),
         }
     }
 
-    /// Whether the log still has room for `bytes` of what gives the disk room, when it has none for anything else: half of what it had
-    /// in hand when that began.
+    /// Whether the log can still take `bytes` of entries that free disk space, after it has stopped taking all others. Such entries may use
+    /// half of the reserve that was left at that point.
     pub(crate) fn has_last_room(&self, bytes: u64) -> bool {
         let state = lock(&self.state);
         !state.is_starved && self.in_hand(&state) >= self.reserve_bytes / 4 + bytes
@@ -320,41 +321,41 @@ impl Space {
         state.active_left + state.spares.len() as u64 * self.segment_bytes
     }
 
-    /// Whether a call that the log can't do without waits for room.
+    /// Whether an essential call is waiting for space.
     pub(crate) fn is_starved(&self) -> bool {
         lock(&self.state).is_starved
     }
 
-    /// Whether the disk refused what the log asked for last.
+    /// Whether the disk refused the log's last request for space.
     pub(crate) fn is_refused(&self) -> bool {
         let state = lock(&self.state);
         state.refused || state.is_starved
     }
 
-    /// From here on a call that finds no room waits for it, as of [`Space::makes_way`].
+    /// Lets calls that find no space wait from now on. See [`Space::makes_way`].
     pub(crate) fn waits(&self) {
         lock(&self.state).waits = true;
     }
 
-    /// Nothing waits for room any more: the log is to end.
+    /// Ends all waits for space, because the log is shutting down.
     pub(crate) fn ends(&self) {
         let mut state = lock(&self.state);
         (state.waits, state.is_over) = (false, true);
         self.taken.notify_all();
     }
 
-    /// Whether the log is to end.
+    /// Whether the log is shutting down.
     pub(crate) fn is_over(&self) -> bool {
         lock(&self.state).is_over
     }
 
-    /// Has a spare make way for a call that found no room; without one it waits a moment, in which others may free some. `false`
-    /// when the call has to fail.
+    /// Removes a spare for a call that found no space. Without a spare, it waits a moment for others to free space. Returns `true` if the
+    /// call should retry, and `false` if it must fail.
     ///
     /// # Errors
-    /// When the spare can't be removed, and that is not for want of room.
+    /// When the removal fails for a reason other than a lack of space.
     pub(crate) fn makes_way(&self) -> Result<bool, Failure> {
-        // First of all: else a new spare is made of the very room that the old one leaves.
+        // Claim the space first. Otherwise a new spare would take the space that the old one frees.
         lock(&self.state).is_claimed = true;
         if let Some(spare) = self.take() {
             match file::remove(&*self.files, &spare.path) {
@@ -364,7 +365,7 @@ impl Space {
                     );
                     return Ok(true);
                 }
-                // Where writes are copied, even that takes room.
+                // On a copy-on-write file system, even a removal needs space.
                 Err(failure) if failure.is_for_want_of_room() => {}
                 Err(failure) => {
                     lock(&self.state).is_claimed = false;
@@ -386,7 +387,7 @@ impl Space {
         Ok(state.waits)
     }
 
-    /// The call is through.
+    /// Notes that the call that lacked space has finished.
     pub(crate) fn found_room(&self) {
         let mut state = lock(&self.state);
         state.is_claimed = false;
@@ -397,7 +398,7 @@ impl Space {
 
     fn tell(&self, state: &mut State) {
         let in_hand = self.in_hand(state);
-        // One may be missing for the moment that it takes to make another.
+        // One spare may be missing while its replacement is made.
         let complete = state.spares.len() + 1 >= self.wanted();
         let room = if state.is_starved {
             Room::None
@@ -432,7 +433,7 @@ impl Space {
         }
     }
 
-    /// How much room there is.
+    /// Returns a receiver that follows how much space the log has.
     pub(crate) fn room(&self) -> watch::Receiver<Room> {
         self.room.subscribe()
     }

@@ -1,23 +1,22 @@
-//! Summaries of sealed segments, as they lie in the metadata: what a scan of the file would find.
+//! Encodes the summaries of sealed editlogs for the metadata store. A summary holds the result of scanning the file.
 //!
-//! A summary is believed only if its checksum is right and it names the file's generation and the seal that
-//! is found in the file; anything else means that the file is scanned.
+//! A summary is trusted only if its checksum is valid and it matches the file's generation and seal. Otherwise the file is scanned.
 
 use super::index::{LogIds, Place, Places, Run, SegmentLog};
 use crate::segment::record::format::{FORMAT_VERSION, Position};
 use crate::segment::record::image::{Cursor, Sealed};
 
-/// What a scan of a sealed segment would find.
+/// The result of scanning a sealed editlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) generation: u64,
-    /// Behind the seal.
+    /// The position after the seal.
     pub(crate) end: Cursor,
     pub(crate) sealed: Sealed,
     pub(crate) log: SegmentLog,
 }
 
-/// The key of a segment's summary.
+/// Returns the key of an editlog's summary.
 pub(crate) fn key(segment: u32) -> Vec<u8> {
     format!("segment/{segment:010}").into_bytes()
 }
@@ -54,7 +53,7 @@ impl Summary {
         b
     }
 
-    /// Reads the summary of `segment`, if it is of that generation of it.
+    /// Decodes the summary of `segment`. Returns `None` if it is invalid or belongs to another generation.
     pub(crate) fn decode(b: &[u8], segment: u32, of_generation: u64) -> Option<Self> {
         let (b, crc) = b.split_last_chunk::<4>()?;
         if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {

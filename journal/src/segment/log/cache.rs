@@ -1,25 +1,25 @@
-//! The log's end in memory.
+//! Keeps the newest records of the log in memory.
 //!
-//! Promises that a record can be read from the moment it was submitted: one that is not yet in its file is
-//! never evicted. Pure.
+//! A record is readable from the moment it is submitted, because the cache never evicts a record that is not yet in its file. The cache is
+//! pure.
 
 use crate::segment::record::model::LogRecord;
 use std::collections::VecDeque;
 
-/// The newest records, dense up to the log's last.
+/// The newest records, consecutive up to the log's last record.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    /// Each with its number. A number, not the index: after a truncation an index is used twice.
+    /// Each record with a sequence number. The index would not do, because a truncation lets an index occur twice.
     records: VecDeque<(u64, LogRecord)>,
     bytes: u64,
     pushed: u64,
     written: u64,
-    /// What `written` was at the last sweep.
+    /// The value of `written` at the last sweep.
     swept: u64,
 }
 
 impl Cache {
-    /// Adds the log's next record; returns its number, for [`Cache::written`] once it is in its file.
+    /// Adds the log's next record. Returns the number to pass to [`Cache::written`] once the record is in its file.
     pub(crate) fn push(&mut self, record: LogRecord) -> u64 {
         self.bytes += record.payload.len() as u64;
         self.pushed += 1;
@@ -39,7 +39,7 @@ impl Cache {
         }
     }
 
-    /// Every record up to number `number` is in its file; evicts from the front down to `bytes_max`.
+    /// Notes that all records up to `number` are in their files. Evicts the oldest written records until at most `bytes_max` remain.
     pub(crate) fn written(&mut self, number: u64, bytes_max: u64) {
         self.written = self.written.max(number);
         while self.bytes > bytes_max && self.records.front().is_some_and(|(n, _)| *n <= self.written) {
@@ -48,7 +48,7 @@ impl Cache {
         }
     }
 
-    /// Evicts the records that were in their files at the last sweep already. Returns whether records are left.
+    /// Evicts the records that were already in their files at the last sweep. Returns whether any records remain.
     pub(crate) fn sweep(&mut self) -> bool {
         let old = self.records.partition_point(|(number, _)| *number <= self.swept);
         let evicted = self.records.drain(..old);
@@ -58,13 +58,13 @@ impl Cache {
         !self.records.is_empty()
     }
 
-    /// The first cached index.
+    /// Returns the first cached index.
     pub(crate) fn first_index(&self) -> Option<u64> {
         self.records.front().map(|(_, r)| r.id.index)
     }
 
-    /// Records from `start` up to `end`, `bytes_max` of payload but at least one; `None` when `start` isn't
-    /// cached.
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Returns `None` if `start` is
+    /// not cached.
     pub(crate) fn get(&self, start: u64, end: u64, bytes_max: u64) -> Option<Vec<LogRecord>> {
         let skip = start.checked_sub(self.first_index()?)? as usize;
         if skip >= self.records.len() {

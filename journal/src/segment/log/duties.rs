@@ -3,19 +3,20 @@
 use crate::workers::Duty;
 use redoubt_env::Env;
 
-/// They get their steps only with [`Execution::Threads`](crate::segment::Execution::Threads). Otherwise waking them does nothing.
+/// The duties of one log. They run only with [`Execution::Threads`](crate::segment::Execution::Threads). Otherwise waking them does
+/// nothing.
 pub(crate) struct Duties {
-    /// Works off the queue. Due with every operation.
+    /// Processes the write queue. Due with every operation.
     pub(crate) write: Duty,
     /// Makes and fills spares. Due when one is taken, and when the active editlog is half full.
     pub(crate) provide: Duty,
-    /// Removes trimmed files. Due after a trim, and while the writer waits for room.
+    /// Removes trimmed files. Due after a trim, and while the writer waits for space.
     pub(crate) remove: Duty,
-    /// Merges small editlogs. Due after the opening and after a roll.
+    /// Merges small editlogs. Due after the log opens and after a roll.
     pub(crate) merge: Duty,
-    /// Reads all files again. Its alarm is the only one that an idle log has.
+    /// Rereads all files. This is the only timer that an idle log has.
     pub(crate) scrub: Duty,
-    /// Reopens the metadata store. Due while that does without its disk.
+    /// Reopens the metadata store. Due while the store has fallen back to memory.
     pub(crate) revive: Duty,
 }
 

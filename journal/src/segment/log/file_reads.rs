@@ -1,4 +1,4 @@
-//! Who makes the reads that miss the cache: the caller, or a worker.
+//! Runs the reads that miss the cache, either in the caller or on a worker.
 
 use super::reader::Reader;
 use crate::segment::mutex::lock;
@@ -11,7 +11,7 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long nobody reads from files before they are closed.
+/// How long the files stay open after the last read.
 const READER_RESTS_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) enum FileReads {
@@ -27,13 +27,13 @@ pub(crate) struct ReadJob {
 }
 
 impl FileReads {
-    /// Has workers make the reads, one after the other.
+    /// Runs the reads on workers, one at a time.
     pub(crate) fn queued(env: &Env, mut reader: Reader) -> io::Result<Self> {
         let (jobs, inbox) = mpsc::channel::<ReadJob>();
         let (duty, env, mut last_read) = (Duty::new(env), env.clone(), env.now());
         duty.assign(move || {
             for job in inbox.try_iter() {
-                // A reader that gave up has dropped its end.
+                // The send fails if the caller has stopped waiting.
                 drop(job.answer.send(reader.read(job.start, job.end, job.bytes_max)));
                 last_read = env.now();
             }
@@ -46,7 +46,7 @@ impl FileReads {
         Ok(FileReads::Queued(jobs, duty))
     }
 
-    /// See [`Reader::read`].
+    /// Reads records from the files with [`Reader::read`].
     pub(crate) async fn read(
         &self,
         start: u64,

@@ -1,4 +1,4 @@
-//! Finds and opens a segment of a running log, whose files a merge may move meanwhile.
+//! Finds and opens an editlog of a running log, although a merge may move it at any time.
 
 use super::state::Shared;
 use crate::segment::files::layout::Lies;
@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// Where segment or patch `number` of a log in `dir` lies.
+/// Returns the location of editlog or patch `number` of the log in `dir`.
 pub(crate) fn find(shared: &Mutex<Shared>, dir: &Path, number: u32) -> Lies {
     lock(shared).layout.find(dir, number)
 }
 
-/// Opens segment or patch `number` of a log in `dir`, for reading.
+/// Opens editlog or patch `number` of the log in `dir` for reading.
 pub(crate) fn open(
     files: &dyn Files,
     shared: &Mutex<Shared>,
@@ -26,7 +26,7 @@ pub(crate) fn open(
         let layout = &mut lock(shared).layout;
         let is_still_there = layout.find(dir, number) == lies;
         match opened {
-            // Else it may be moved and its file be used for something else, and nobody knows that it is read.
+            // Register the reader only if the editlog has not moved. Otherwise a merge may have found no reader, and may recycle the file.
             Ok(file) if is_still_there => {
                 layout.opened.retain(|(_, file)| file.strong_count() > 0);
                 layout.opened.push((number, Arc::downgrade(&file)));

@@ -1,6 +1,6 @@
 //! Reads records that are no longer in memory.
 //!
-//! Promises that no byte leaves here whose checksum was not verified in this very read.
+//! Every read verifies the checksum of every byte that it returns.
 
 use super::locate;
 use super::state::Shared;
@@ -20,37 +20,37 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
-/// Files kept open at most.
+/// The maximum number of open files.
 const OPEN_FILES_MAX: usize = 64;
-/// Segments whose places are in memory at most, besides those of the one that is written to: 16 KiB each by default.
+/// The maximum number of sealed editlogs whose places are kept in memory. Each takes 16 KiB by default.
 const PLACES_MAX: usize = 32;
-/// Bytes read at once at least: a place's distance and then some.
+/// The minimum size of a read: somewhat more than the distance between two places.
 const CHUNK_BYTES_MIN: u64 = 96 * 1024;
-/// Bytes read at once at most, unless one record is larger.
+/// The maximum size of a read, unless one record is larger.
 const CHUNK_BYTES_MAX: u64 = 1024 * 1024 + CHUNK_BYTES_MIN;
 
-/// The one reader of a log's files.
+/// The only reader of a log's files.
 pub(crate) struct Reader {
     files: Arc<dyn Files>,
     dir: PathBuf,
     shared: Arc<Mutex<Shared>>,
-    /// Has the summaries of sealed segments. Weak: whoever closed the storage may open it again.
+    /// Holds the summaries of sealed editlogs. The reference is weak, so that the store can be reopened once the storage is closed.
     metadata: Option<Weak<dyn Metadata>>,
     open: BTreeMap<u32, Arc<dyn File>>,
-    /// As of [`Layout::moves`](crate::segment::files::layout::Layout::moves), when they were opened.
+    /// The value of [`Layout::moves`](crate::segment::files::layout::Layout::moves) when the files in `open` were opened.
     moves: u64,
-    /// The places of sealed segments that were read last, the newest in front.
+    /// The places of the most recently read sealed editlogs, newest first.
     places: VecDeque<(u32, u64, Arc<Places>)>,
 }
 
-/// Why a walk stopped short.
+/// The reason why a walk through a file stopped early.
 pub(crate) enum Stop {
     Damaged,
     Io(std::io::Error),
 }
 
 impl From<std::io::Error> for Stop {
-    /// A sector that the disk can't read is as lost as one that it reads wrongly, and so is a file that is gone.
+    /// An unreadable sector or a missing file counts as damage, just like wrong bytes.
     fn from(e: std::io::Error) -> Self {
         if is_unreadable(&e) || e.kind() == std::io::ErrorKind::NotFound {
             tracing::error!("the disk can't read a file: {e}");
@@ -61,7 +61,7 @@ impl From<std::io::Error> for Stop {
 }
 
 impl Reader {
-    /// Without `metadata` the places of a segment are had from its file.
+    /// Creates a reader. Without `metadata`, it finds an editlog's places by scanning the file.
     pub(crate) fn new(
         files: Arc<dyn Files>,
         dir: PathBuf,
@@ -79,18 +79,18 @@ impl Reader {
         }
     }
 
-    /// Closes all files: one that was moved or removed takes room on the disk as long as it is open. Gives back the memory too.
+    /// Closes all files and frees the cached places. A merged or removed file occupies disk space while it is open.
     pub(crate) fn rest(&mut self) {
         self.places = VecDeque::new();
         self.open.clear();
     }
 
-    /// Records from `start` up to `end`, `bytes_max` of payload but at least one. Fewer when a later one can't
-    /// be read: the next call says why.
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Stops early at a later record
+    /// that can't be read. The next call then returns the error.
     pub(crate) fn read(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
         let read = self.read_files(start, end, bytes_max);
-        // A truncation may have been submitted since the places were looked up. What isn't in the log now was
-        // not asked for, and an error over it is none.
+        // A truncation may have been submitted since the places were looked up. Ignore records that have left the log, and any errors about
+        // them.
         let shared = lock(&self.shared);
         if shared.ids.get(start).is_none() {
             return Err(ReadError::NotFound { index: start });
@@ -116,7 +116,7 @@ impl Reader {
             end,
             full: false,
         };
-        // One chunk spans many places. It must not outlive this read: the file may be written, or rot, afterwards.
+        // One chunk spans many places. It must not outlive this read, because the file may be written or corrupted afterwards.
         let mut chunk = None;
         while out.next < out.end && !out.full {
             let index = out.next;
@@ -142,7 +142,7 @@ impl Reader {
         Ok(out.records)
     }
 
-    /// Reads from `place` until its end, or `out` has enough. `chunk` is what the previous place left.
+    /// Reads from `place` until `place_end`, or until `out` is full. `chunk` holds the bytes that were read for the previous place.
     fn walk(
         &mut self,
         mut place: Place,
@@ -154,7 +154,7 @@ impl Reader {
         if place.is_somewhere() {
             let places = self.places_in(place.at.segment, generation)?;
             let (found, end) = places.find(out.next).ok_or(Stop::Damaged)?;
-            // A later segment may have replaced records of this one.
+            // A later editlog may have replaced records of this one.
             (place, place_end) = (found, end.min(place_end));
         }
         let file = self.file(place.at.segment)?;
@@ -178,7 +178,7 @@ impl Reader {
                         return Ok(());
                     }
                     let payload = chunk.get(at.offset + RECORD_HEADER_BYTES, payload_bytes)?;
-                    // H7: what rots on this disk is read from another one.
+                    // H7: the caller reads a corrupt record from another node.
                     if !header.owns(&payload, generation, at) && !planted::on("h07_unverified_reads") {
                         return Err(Stop::Damaged);
                     }
@@ -201,7 +201,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Where the records of a sealed segment lie: from its summary, or else from its file.
+    /// Returns the places of a sealed editlog, from its summary or else from its file.
     fn places_in(&mut self, segment: u32, generation: u64) -> Result<Arc<Places>, Stop> {
         let known = |p: &(u32, u64, Arc<Places>)| (p.0, p.1) == (segment, generation);
         let at = self.places.iter().position(known);
@@ -222,8 +222,8 @@ impl Reader {
         Some(Arc::new(summary.log.places))
     }
 
-    /// The places as the records of the file itself tell, up to the first that is damaged: only the headers are looked at, a
-    /// reader verifies what it reads.
+    /// Scans the editlog for its places, up to the first damaged record. It checks only the headers, because each read verifies its own
+    /// payloads.
     fn walked(&mut self, segment: u32, generation: u64) -> Result<Places, Stop> {
         let mut chunk = Chunk::new(self.file(segment)?, CHUNK_BYTES_MAX);
         let mut places = Places::default();
@@ -288,7 +288,7 @@ impl Out {
         self.records.push(record);
     }
 
-    /// What was read, or the error if that is nothing.
+    /// Returns the records that were read, or `error` if there are none.
     fn or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
         if self.records.is_empty() {
             Err(error)
@@ -298,7 +298,7 @@ impl Out {
     }
 }
 
-/// A window of a file.
+/// A buffered window of a file.
 pub(crate) struct Chunk {
     file: Arc<dyn File>,
     from: u32,
@@ -307,7 +307,7 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// A window that is moved `want` bytes at a time.
+    /// Creates a window that reads `want` bytes at a time.
     pub(crate) fn new(file: Arc<dyn File>, want: u64) -> Self {
         Chunk {
             file,
@@ -317,7 +317,7 @@ impl Chunk {
         }
     }
 
-    /// The `len` bytes at `offset`.
+    /// Returns the `len` bytes at `offset`.
     pub(crate) fn get(&mut self, offset: u32, len: usize) -> Result<Bytes, Stop> {
         if len > PAYLOAD_BYTES_MAX {
             return Err(Stop::Damaged);
@@ -326,7 +326,7 @@ impl Chunk {
         if !inside {
             let mut buf = vec![0; len.max(self.want as usize)];
             let read = match self.file.read_at(&mut buf, offset.into()) {
-                // What can't be read may lie behind what is asked for.
+                // The unreadable sector may be after the requested bytes.
                 Err(e) if is_unreadable(&e) && buf.len() > len => {
                     buf.truncate(len);
                     self.file.read_at(&mut buf, offset.into())?

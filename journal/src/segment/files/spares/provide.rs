@@ -6,14 +6,14 @@ use crate::segment::mutex::lock;
 use redoubt_env::files::{Mode, is_no_room};
 use std::io;
 
-/// What is filled with zeros at once.
+/// How many bytes are filled with zeros at a time.
 const FILL_BYTES: u64 = 1024 * 1024;
 
 impl Space {
-    /// Makes one spare, if one is missing, or fills one further. Returns whether there is more to do at once.
+    /// Does one step: makes a missing spare, or fills more of a spare with zeros. Returns whether more work is ready.
     ///
     /// # Errors
-    /// What the operating system says but that there is no space, which is what [`Space::room`] is for.
+    /// When a file operation fails, except for a lack of space. [`Space::room`] reports that.
     pub(crate) fn provide(&self) -> io::Result<bool> {
         let (used, is_missing, for_beginning, is_claimed) = {
             let state = lock(&self.state);
@@ -32,13 +32,13 @@ impl Space {
             _ => self.fill()?,
         };
         match used {
-            // A disk that gives no more may still have one that only has to be made zeros.
+            // Even a full disk may have an obsolete editlog that only needs zeroing.
             Some((number, zeros)) if !is_done && zeros < self.segment_bytes => self.erase(number, zeros),
             _ => Ok(is_done),
         }
     }
 
-    /// Gives the disk back what is in hand but no spare yet. Returns whether there was any.
+    /// Removes the editlog that is being recycled, to free its space. Returns whether there was one.
     fn give_back(&self, used: Option<(u32, u64)>) -> io::Result<bool> {
         let Some((number, _)) = used else { return Ok(false) };
         lock(&self.state).used = None;
@@ -47,14 +47,14 @@ impl Space {
         Ok(true)
     }
 
-    /// Makes the file that was a segment zeros from `zeros` on, a part at a time. Returns whether there is more to do at once.
+    /// Zeroes the next part of an obsolete editlog, from byte `zeros` on. Returns whether more work is ready.
     fn erase(&self, number: u32, zeros: u64) -> io::Result<bool> {
         let path = self.used_path(number);
         let end = (zeros + FILL_BYTES).min(self.segment_bytes);
         let erase = || {
             let file = self.files.open(&path, Mode::Write)?;
             if file.len()? > self.segment_bytes {
-                // One record was too large for a segment of the usual size.
+                // The editlog grew because one record was larger than the usual size.
                 file.set_len(self.segment_bytes)?;
             }
             self.set_aside(&*file)?;
@@ -74,7 +74,7 @@ impl Space {
         }
     }
 
-    /// Makes the file that was a segment, and is zeros, a spare.
+    /// Turns a fully zeroed editlog into a spare.
     fn promote(&self, number: u32) -> io::Result<bool> {
         let renamed = self.files.rename(&self.used_path(number), &self.path(number));
         let named = renamed.and_then(|()| self.files.sync_dir(&self.dir));
@@ -82,28 +82,28 @@ impl Space {
         state.used = None;
         named?;
         state.spares.insert(number, self.segment_bytes);
-        // With all of them there is nothing that the disk could refuse.
+        // Once all spares exist, an earlier refusal no longer matters.
         state.refused &= state.spares.len() < self.wanted();
         self.tell(&mut state);
         Ok(true)
     }
 
-    /// Makes all spares that are missing, as far as the disk has room.
+    /// Makes all missing spares that fit on the disk.
     ///
     /// # Errors
-    /// As of [`Space::provide`].
+    /// When [`Space::provide`] fails.
     pub(crate) fn complete(&self) -> io::Result<()> {
         while lock(&self.state).spares.len() < self.wanted() && self.provide()? {}
         Ok(())
     }
 
-    /// Whether a spare is missing that the disk may have room for.
+    /// Whether a spare is missing and the disk may have space for it.
     pub(crate) fn is_short(&self) -> bool {
         let state = lock(&self.state);
         state.spares.len() < self.wanted() && !state.refused && !state.is_claimed
     }
 
-    /// Whether the log lacks anything that it asks of the disk. No event says that a disk has room again, so the provider polls then.
+    /// Whether the log still needs space for anything. The provider then polls, because no event reports that a disk has space again.
     pub(crate) fn lacks_anything(&self) -> bool {
         let state = lock(&self.state);
         state.spares.len() < self.wanted() || !state.for_beginning || state.is_claimed || state.is_starved
@@ -120,7 +120,7 @@ impl Space {
                 .set_aside(&*file)
                 .and_then(|()| file.sync_data())
                 .and_then(|()| self.files.sync_dir(&self.dir)),
-            // Left by an earlier opening's last moment.
+            // The previous run created this file just before it ended.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => return Ok(true),
             Err(e) => Err(e),
         };
@@ -133,10 +133,10 @@ impl Space {
                 Ok(true)
             }
             Err(e) => {
-                // Whatever it was that the disk refused, it can't be relied on for more.
+                // Whatever the error was, the disk can't be relied on for more space.
                 state.refused = true;
                 self.tell(&mut state);
-                // What is half made may hold the last blocks there are.
+                // The unfinished spare may hold the disk's last free blocks.
                 match self.files.remove(&path) {
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                     _ => {}
@@ -149,7 +149,7 @@ impl Space {
         }
     }
 
-    /// Whether one more spare leaves enough for the next base.
+    /// Checks that another spare leaves enough space for the next base, and that no essential call needs the space.
     fn may_make(&self) -> io::Result<()> {
         let (next_base, is_claimed) = {
             let state = lock(&self.state);
@@ -161,7 +161,7 @@ impl Space {
         }
     }
 
-    /// Fills the spare that comes next a little further, once the segment that is written to is half full.
+    /// Writes more zeros to the next spare, once the active editlog is half full.
     fn fill(&self) -> io::Result<bool> {
         let filling = lock(&self.filling);
         let (number, filled) = {

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 /// The state of one open call: its task, its HTTP/2 stream and its first buffer.
 const CALL_BYTES: usize = 12 * 1024;
-/// What a hold costs beside its bytes. Without it, many tiny messages would seem free.
+/// The overhead of a hold. Without it, many tiny messages would seem free.
 const HOLD_BYTES: usize = 256;
 
 /// The budget. Clones share it.

@@ -1,10 +1,10 @@
-//! The catalog: which named journals exist. It is part of the state that the log of `default` builds.
+//! The catalog lists the named journals. It is part of the state that the log of `default` builds.
 //!
-//! A journal is created in two entries. `Create` makes every node format an empty copy, which mints an incarnation (H6). `Seed` then
-//! names those incarnations as the first voters. Only a journal's first `Seed` counts, so it never begins as two Raft groups.
+//! A journal is created in two entries. `Create` makes every node format an empty copy, which generates a node id (H6). `Seed` then names
+//! those node ids as the first voters. Only a journal's first `Seed` counts, so it never begins as two Raft groups.
 //!
-//! The catalog is a pure function of the log. A node's catalog may be out of date, and after a restart it may even go back. Numbers
-//! make that harmless: they are never reused, so a catalog can tell a deleted journal from one that it has not heard of yet.
+//! The catalog is a pure function of the log. A node's catalog may be out of date, and after a restart it may even go back. That is
+//! harmless because journal numbers are never reused: a catalog can distinguish a deleted journal from one that it has not seen yet.
 
 #[cfg(test)]
 mod tests;
@@ -43,7 +43,7 @@ pub struct CatalogEntry {
     pub name: JournalName,
     /// Its limits.
     pub quota: Quota,
-    /// What its Raft group begins with.
+    /// The first membership of its Raft group.
     pub seed: Option<ClusterMembershipSeed>,
 }
 
@@ -125,7 +125,7 @@ impl Catalog {
         (1..=self.created).contains(&number) && !self.journals.contains_key(&number)
     }
 
-    /// Whether the catalog is as it began. Versions without a catalog can read a checkpoint only then.
+    /// Whether the catalog is in its initial state. Only then can a version without catalogs read the checkpoint.
     pub fn is_unused(&self) -> bool {
         *self == Catalog::default()
     }

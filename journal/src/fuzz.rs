@@ -12,7 +12,7 @@ use target::Target;
 #[path = "../../fuzz/target.rs"]
 pub mod target;
 
-/// All of them.
+/// All fuzz targets of this crate.
 pub const TARGETS: [Target; 3] = [
     Target {
         name: "record",
@@ -34,12 +34,12 @@ pub const TARGETS: [Target; 3] = [
 /// Runs the target `name`.
 ///
 /// # Panics
-/// When there is none of that name, or it finds a fault.
+/// When no target has that name, or the target finds a fault.
 pub fn run(name: &str, bytes: &[u8]) {
     target::run(&TARGETS, name, bytes);
 }
 
-/// Every value that is kept beside the records.
+/// Feeds `bytes` to the decoders of commands, checkpoints and the values that are stored beside the records.
 pub fn values(bytes: &[u8]) {
     let _ = Command::decode(&Bytes::copy_from_slice(bytes));
     fuzz_checkpoint(bytes);

@@ -1,7 +1,7 @@
 //! One node of the journal.
 //!
-//! In the order of the data path: an append comes in at [`server`], is agreed on by [`raft`], lands in
-//! [`segment`]s on a majority of disks, is admitted in log order by [`append`], and goes out again by [`tail`].
+//! An append arrives at [`server`]. [`raft`] replicates it, and [`segment`] stores it on a majority of the disks. [`append`] admits it in
+//! log order, and [`tail`] streams it to readers.
 
 pub mod append;
 pub mod base;

@@ -114,7 +114,7 @@ fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     let service = Service::start(source);
-    // A socket for each peer, tail and append stream, and a file for each editlog that is read.
+    // The node needs a socket for each peer, tail and append stream, and a file for each editlog that is read.
     let files = raise_open_files().unwrap_or_else(|error| {
         tracing::warn!(%error, "the limit of open files can't be raised");
         None
@@ -137,7 +137,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Sets an option that was given.
+/// Overwrites `option` if a value was given.
 fn set<T>(option: &mut T, given: Option<T>) {
     if let Some(given) = given {
         *option = given;
@@ -165,7 +165,7 @@ async fn run(
         tracing::info!("stopping");
     };
     let at_least_one = |s: u64| Duration::from_secs(s.max(1));
-    // Of the nearest directory that is there already.
+    // The data directory may not exist yet, so use the volume of its nearest existing ancestor.
     let dir = std::path::absolute(&args.dir)?;
     let volume = dir
         .ancestors()

@@ -1,8 +1,8 @@
-//! The state machine of the journal: a pure function of the log.
+//! The journal's state machine, which is a pure function of the log.
 //!
-//! A leader may check an append when it proposes it, but that is a courtesy: between proposal and application
-//! Raft may drop an earlier proposal, or a claim proposed before it may raise the epoch (H1). What counts is
-//! decided here, in log order, and an entry that is refused here stays in the log as nothing.
+//! A leader may check an append when it proposes it, but that check is not final. Before the entry is applied, Raft may drop an earlier
+//! proposal, or an earlier claim may raise the epoch (H1). The final decision is made here, in log order. A refused entry stays in the log
+//! and has no effect.
 
 use super::verdict::{Frame, Granted, Position, Refused, Session, Standing, Verdict, WriterState};
 use super::{Acquire, Adopt, AppendEntry, Command, Events, Genesis, Happened, NewBase};
@@ -40,7 +40,7 @@ impl From<Standing> for Admission {
     }
 }
 
-/// The state machine.
+/// The state machine that admits or refuses each entry of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Admission {
     cluster: Option<ClusterId>,
@@ -50,22 +50,22 @@ pub struct Admission {
     writer: Option<WriterState>,
     session: Option<Session>,
     renewals: u64,
-    /// Ends of the current epoch's entries, oldest first, its beginning included. What a retry is known by.
+    /// The current epoch's start and the ends of its entries, oldest first. They identify a retry.
     boundaries: VecDeque<(Offset, Chain)>,
     base: Option<Base>,
-    /// Where the stream begins, and the chain there: at zero, or at the base that the journal was adopted with.
+    /// The stream's first offset and the chain there: zero, or the offset of the adopted base.
     begins: (Offset, Chain),
-    /// For people.
+    /// The history that `redoubt events` shows.
     events: Events,
 }
 
 impl Admission {
-    /// A journal before its first entry.
+    /// Returns the state before the log's first entry.
     pub fn new() -> Self {
         Admission::default()
     }
 
-    /// Everything that is known between two groups: `None` inside one, and before the journal has begun.
+    /// Returns the whole state. Returns `None` inside a transaction, and before the journal has begun.
     pub fn standing(&self) -> Option<Standing> {
         let between = self.scanner.at_boundary() && self.position.pending_end == self.position.tail
             || planted::on("h03_checkpoint_inside_a_group");
@@ -109,7 +109,7 @@ impl Admission {
         self.cluster
     }
 
-    /// Where the journal stands.
+    /// The journal's position.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -139,12 +139,12 @@ impl Admission {
         self.begins
     }
 
-    /// What became of writers and bases.
+    /// The history of writers and bases.
     pub fn events(&self) -> &Events {
         &self.events
     }
 
-    /// One more thing happened, now.
+    /// Records an event at the current tail.
     fn note(&mut self, what: Happened) {
         let writer = self.writer.as_ref();
         let at = writer.map_or(WallTime::default(), |w| w.renewed_wall);
@@ -152,7 +152,7 @@ impl Admission {
         self.events.push(at, epoch, self.position.tail, what);
     }
 
-    /// What the writer is called.
+    /// The writer's name.
     fn cell(&self) -> String {
         self.writer
             .as_ref()
@@ -160,7 +160,7 @@ impl Admission {
             .unwrap_or_default()
     }
 
-    /// Whether nothing was ever written and no server promoted: only then may a running server be adopted.
+    /// Whether nothing was ever written and no server was promoted. Adoption requires this.
     pub fn is_untouched(&self) -> bool {
         let named_once = self.lineage.as_ref().is_some_and(|l| l.len() == 1);
         named_once && self.base.is_none() && self.position == Position::default()
@@ -172,7 +172,7 @@ impl Admission {
     }
 
     fn genesis(&mut self, g: &Genesis) -> Result<Verdict, Refused> {
-        // Two leaders in a row may both propose it before either's is applied: the first one counts.
+        // Two successive leaders may both propose a genesis before either is applied. The first one wins.
         match self.cluster {
             Some(c) if c != g.cluster => Err(Refused::OtherCluster(c)),
             Some(_) => Ok(Verdict::Done),
@@ -184,7 +184,7 @@ impl Admission {
         }
     }
 
-    /// Only the current epoch may do anything, and only until it is given back.
+    /// Returns the writer if `asked` is the current epoch and has not been released.
     fn current(&self, asked: Epoch) -> Result<&WriterState, Refused> {
         let writer = self.writer.as_ref().ok_or(Refused::NeverGranted(asked))?;
         if asked > writer.epoch {
@@ -201,9 +201,8 @@ impl Admission {
     }
 
     fn acquire(&mut self, a: &Acquire) -> Result<Verdict, Refused> {
-        // The leader decided from the renewals that it had applied. An append of the old holder, or another
-        // claim, may stand in the log between its decision and this entry, and gave somebody a lease that
-        // is valid now (H1; model: `acquire_no_renewal_check`, `grant_not_renewal`).
+        // The leader decided from the renewals that it had applied. Since then the log may have gained an append of the old holder, or
+        // another claim. Either gave its sender a lease that is valid now (H1; model: `acquire_no_renewal_check`, `grant_not_renewal`).
         if a.seen_renewals != self.renewals && !planted::on("h01_acquire_ignores_renewals") {
             return Err(Refused::LeaseRenewed);
         }
@@ -218,14 +217,14 @@ impl Admission {
             since: a.sent,
             lease: a.lease,
             released: false,
-            // It never goes back: an epoch that came to nothing must not hide the clock of one that served (H10).
+            // This time never decreases. An epoch that never served must not hide the clock of an earlier writer that did (H10).
             renewed_wall: self
                 .writer
                 .as_ref()
                 .map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
         });
         self.renewals += 1;
-        // A dead writer's unfinished group can never be finished: the new one begins at the tail (H3).
+        // Nobody can finish a dead writer's unfinished transaction, so the new writer begins at the tail (H3).
         self.position.pending_end = self.position.tail;
         self.position.pending_chain = self.position.tail_chain;
         self.scanner = StreamScanner::with_db(self.position.db);
@@ -250,10 +249,10 @@ impl Admission {
         Ok(Verdict::Done)
     }
 
-    /// Whether `holder` writes, under `epoch`.
+    /// Checks that `holder` is the writer of `epoch`, and that this epoch is current.
     ///
     /// # Errors
-    /// Why not, the same as for what it would have written.
+    /// When the epoch is fenced, was never granted, or has another holder.
     pub fn writes(&self, epoch: Epoch, holder: HolderId) -> Result<(), Refused> {
         let writer = self.current(epoch)?;
         if writer.holder == holder {
@@ -292,7 +291,7 @@ impl Admission {
             });
         }
         let before = self.session.replace(s.clone());
-        // The same record comes twice when its first answer was lost.
+        // The same record arrives twice if the first response was lost.
         if before.as_ref() != Some(s) {
             self.note(Happened::Serves {
                 cell: self.cell(),
@@ -321,8 +320,8 @@ impl Admission {
         Ok(Verdict::Done)
     }
 
-    /// What a base says of itself that the log can check: that it was made from the base that is in its place, that it is newer, and
-    /// that its offset is one of this history (H19). Whether its chain is right, each node asks its own log before it trims anything.
+    /// Makes a base the journal's base, after the checks that the state machine can make (H19). The base must be made from the current base
+    /// and be newer, and its offset must belong to this history. Each node checks the base's chain against its own log before it trims.
     fn new_base(&mut self, new: &NewBase) -> Result<Verdict, Refused> {
         let NewBase { base, previous } = new;
         let current = self.base.as_ref().map(|b| b.name);
@@ -359,11 +358,11 @@ impl Admission {
         Ok(Verdict::Done)
     }
 
-    /// The journal is that of a server which served before: its stream goes on from the base's offset, under the server's replid. What
-    /// this journal was named before is forgotten, since nobody holds a byte of it.
+    /// Starts the journal from a server that already holds data. The stream continues from the base's offset, under the server's replid.
+    /// The journal's earlier replid is dropped, since no bytes were written under it.
     ///
-    /// Only while nothing was ever admitted: whoever acknowledged anything did so for this history. And only by the writer: between its
-    /// claim and this entry nobody else began one (`h22_…`).
+    /// The journal must be untouched, because any acknowledgement belongs to the existing history. Only the writer may adopt, so no other
+    /// process has begun a history since its claim (`h22_…`).
     fn adopt(&mut self, a: &Adopt) -> Result<Verdict, Refused> {
         let Adopt { epoch, base } = a;
         self.current(*epoch)?;
@@ -405,7 +404,7 @@ impl Admission {
                 tail: self.position.tail,
             });
         }
-        // The epoch comes before anything else: bytes of a dead writer may stand where others do now (H2).
+        // Check the epoch first: a successor may have written other bytes at the offsets of a dead writer's append (H2).
         self.current(a.epoch)?;
         let found = payload_crc(&a.payload);
         if found != a.payload_crc && !planted::on("admit_any_checksum") {
@@ -453,8 +452,8 @@ impl Admission {
         }
     }
 
-    /// A retry is the current epoch with both its ends, offset and chain, on boundaries of its admitted
-    /// entries. That proves that its bytes are those of the journal, whatever the cuts in between.
+    /// Accepts an append of the current epoch as a retry if both its ends (offset and chain) match boundaries of this epoch's entries. That
+    /// proves that the journal has the same bytes, however they were cut into entries.
     fn retried(&self, a: &AppendEntry, chain_end: Chain) -> Result<Verdict, Refused> {
         let known = |end: (Offset, Chain)| self.boundaries.iter().any(|b| *b == end);
         if !a.payload.is_empty() && known((a.start, a.chain)) && known((a.end(), chain_end)) {
@@ -470,7 +469,7 @@ impl Admission {
         })
     }
 
-    /// An entry is whole groups, or a fragment of exactly one: then the tail is always the end of an entry.
+    /// Checks that `payload` holds whole transactions, or a fragment of exactly one. This keeps the tail at the end of an entry.
     fn frame(&self, payload: &[u8]) -> Result<(StreamScanner, Frame), Refused> {
         if payload.is_empty() {
             return Err(Refused::Framing("it is empty".into()));

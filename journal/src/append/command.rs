@@ -1,4 +1,4 @@
-//! What the log holds, and its bytes. The tables are in docs/disk-format.md.
+//! Defines the commands of the log and their encoding. The byte tables are in docs/disk-format.md.
 
 use super::Session;
 use crate::catalog::CatalogChange;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const VERSION: u8 = 1;
 /// Bytes of an append before its payload.
 pub(super) const APPEND_HEADER_BYTES: usize = 2 + 8 + 40 + 8 + 8 + 4 + 8 + 4;
-/// A name for people, bytes at most.
+/// The maximum length of a display name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
 /// The first entry of a journal.
@@ -34,11 +34,11 @@ pub struct AppendEntry {
     pub replid: ReplId,
     /// Offset of the first byte.
     pub start: Offset,
-    /// Chain of the stream before it.
+    /// The stream's chain before the first byte.
     pub chain: Chain,
-    /// CRC-32 of the payload, as its writer computed it.
+    /// CRC-32 of the payload, computed by the writer.
     pub payload_crc: u32,
-    /// When the writer captured it.
+    /// When the writer captured the bytes.
     pub captured: WallTime,
     /// The bytes.
     pub payload: Bytes,
@@ -59,7 +59,7 @@ impl std::fmt::Debug for AppendEntry {
 }
 
 impl AppendEntry {
-    /// Offset behind the last byte.
+    /// The offset after the last byte.
     pub fn end(&self) -> Offset {
         self.start.advance(self.payload.len() as u64)
     }
@@ -68,34 +68,34 @@ impl AppendEntry {
 /// A claim to be the writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acquire {
-    /// Who claims.
+    /// The process that claims.
     pub holder: HolderId,
-    /// Its name, for people.
+    /// Its display name.
     pub name: String,
-    /// How long the lease lasts from each renewal. In the entry, so that every node counts the same (H14).
+    /// How long the lease lasts from each renewal. The entry stores it so that all nodes use the same duration (H14).
     pub lease: Duration,
-    /// Renewals applied when the leader decided that the old lease was over. A later one refuses the claim (H1).
+    /// The number of renewals that the leader had applied when it found the old lease expired. Any later renewal voids the claim (H1).
     pub seen_renewals: u64,
     /// The claimant's wall clock.
     pub sent: WallTime,
 }
 
-/// A base that is to be the journal's.
+/// A proposal to make a base the journal's current base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewBase {
     /// Its manifest.
     pub base: Base,
-    /// The base that it was made from, `None` for a journal's first. Two folds at once begin with the same one, and only one of them
-    /// can be in its place.
+    /// The base that it was made from, or `None` for a journal's first. Two concurrent compactions name the same previous base, so only one
+    /// succeeds.
     pub previous: Option<BaseName>,
 }
 
-/// A server that served before there was a journal becomes the one that the journal is of.
+/// A request to start the journal from a server that already holds data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Adopt {
-    /// Who does it: it holds the writer's epoch, so that nobody else begins the journal meanwhile.
+    /// The adopter's epoch. While it is current, no other process can begin the journal.
     pub epoch: Epoch,
-    /// Its dataset at one offset of its stream: the journal begins there.
+    /// The server's dataset at one offset of its stream. The journal begins there.
     pub base: Base,
 }
 
@@ -108,27 +108,27 @@ pub enum Command {
     Append(AppendEntry),
     /// A new writer.
     Acquire(Acquire),
-    /// The writer lives.
+    /// The writer renews its lease.
     Renew {
         /// Its epoch.
         epoch: Epoch,
-        /// Who says so.
+        /// The sender.
         holder: HolderId,
         /// Its wall clock.
         sent: WallTime,
     },
-    /// The writer gives its lease back.
+    /// The writer releases its lease.
     Release {
         /// Its epoch.
         epoch: Epoch,
-        /// Who says so.
+        /// The sender.
         holder: HolderId,
     },
     /// The epoch is about to promote this server process.
     Session(Session),
     /// The promoted server took this replid.
     Lineage(LineageStep),
-    /// A base becomes the journal's.
+    /// A base becomes the journal's current base.
     Base(NewBase),
     /// The journal begins with a base.
     Adopt(Adopt),
@@ -136,7 +136,7 @@ pub enum Command {
     Catalog(CatalogChange),
 }
 
-/// Bytes that are no command.
+/// The error for bytes that are not a valid command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a log entry can't be read: {0}")]
 pub struct DecodeError(String);
@@ -155,7 +155,7 @@ mod kind {
 }
 
 impl Command {
-    /// The command as bytes.
+    /// Encodes the command.
     pub fn encode(&self) -> Bytes {
         let payload = if let Command::Append(a) = self {
             a.payload.len()

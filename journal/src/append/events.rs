@@ -1,26 +1,26 @@
-//! What became of the journal's writers and bases, for people: the last thousand changes.
+//! Keeps the last thousand changes of the journal's writers and bases, for display.
 //!
-//! Made of the log alone, like all of admission, so every node tells the same, and a new leader what its predecessor told.
+//! The events derive from the log alone, like all of admission. So all nodes report the same events, also across leader changes.
 
 use redoubt_types::{Epoch, Offset, WallTime};
 use std::collections::VecDeque;
 
-/// Events that are kept at most.
+/// The maximum number of events that are kept.
 const EVENTS_MAX: usize = 1000;
 
-/// What happened.
+/// The kind and details of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
     /// A cell became the writer.
     Acquired {
         /// Its name.
         cell: String,
-        /// The writer before, if there was one.
+        /// The previous writer, if any.
         from: Option<String>,
-        /// That one had given its lease back; else the lease had ended.
+        /// Whether the previous writer released its lease. Otherwise the lease expired.
         given_back: bool,
     },
-    /// The writer gave its lease back.
+    /// The writer released its lease.
     Released {
         /// Its name.
         cell: String,
@@ -29,17 +29,17 @@ pub enum Happened {
     Serves {
         /// Its name.
         cell: String,
-        /// What the server is.
+        /// The server's product and version.
         server: String,
-        /// It served before, and goes on; else it was a replica until now.
+        /// Whether the same server process served before and resumes. Otherwise it was a replica until now.
         goes_on: bool,
     },
     /// There is a new base.
     Base {
-        /// Of its RDB.
+        /// The size of its RDB.
         bytes: u64,
     },
-    /// The journal began with the dataset of a server that served before.
+    /// The journal began with the dataset of an adopted server.
     Adopted,
 }
 
@@ -54,11 +54,11 @@ pub struct Event {
     pub epoch: Option<Epoch>,
     /// The journal's tail.
     pub offset: Offset,
-    /// What happened.
+    /// The kind and details.
     pub what: Happened,
 }
 
-/// The last of them, oldest first.
+/// The latest events, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events(VecDeque<Event>);
 
@@ -69,7 +69,7 @@ impl FromIterator<Event> for Events {
 }
 
 impl Events {
-    /// One more happened.
+    /// Adds an event, and drops the oldest if the list is full.
     pub(super) fn push(&mut self, at: WallTime, epoch: Option<Epoch>, offset: Offset, what: Happened) {
         if self.0.len() == EVENTS_MAX {
             self.0.pop_front();
@@ -83,12 +83,12 @@ impl Events {
         });
     }
 
-    /// The number of the last one; 0 before the first.
+    /// The number of the last event, or 0 before the first.
     pub fn last(&self) -> u64 {
         self.0.back().map_or(0, |event| event.number)
     }
 
-    /// Those behind number `seen`.
+    /// Returns the events after number `seen`.
     pub fn behind(&self, seen: u64) -> impl Iterator<Item = &Event> {
         self.0.iter().filter(move |event| event.number > seen)
     }

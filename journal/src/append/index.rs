@@ -1,48 +1,47 @@
-//! Where in the log the journal's bytes lie.
+//! Maps the journal's offsets to log indexes.
 
 use redoubt_types::{Db, Offset, Txid};
 use std::collections::VecDeque;
 
-/// One admitted entry: what a tail needs beyond the record itself.
+/// The facts about an admitted entry that a reader needs and the record doesn't store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
     /// Offset of its first byte.
     pub start: Offset,
-    /// Its place in the log.
+    /// Its log index.
     pub log_index: u64,
-    /// Txid of the first group that ends in it; of the group that it is part of, if none does.
+    /// The txid of the first transaction that ends in the entry. If none does, that of the transaction to which the entry belongs.
     pub first_txid: Txid,
-    /// Groups that end in it.
+    /// The number of transactions that end in the entry.
     pub groups: u32,
     /// The database selected before its first byte.
     pub db: Db,
-    /// Whether its first byte begins a group.
+    /// Whether its first byte begins a transaction.
     pub at_group_start: bool,
 }
 
-/// What a reader wants next.
+/// The position at which a reader continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seek {
-    /// The entry that holds the byte behind this offset.
+    /// The entry that holds the byte after this offset.
     Offset(Offset),
-    /// The first entry at this place in the log or behind it.
+    /// The first entry at or after this log index.
     Log(u64),
 }
 
-/// A stretch of the admitted entries, in order: those of whole groups, and apart from them the fragments of a
-/// group that is not whole yet, which no reader may see (H3).
+/// A range of admitted entries, in order. It keeps the fragments of an unfinished transaction apart, because no reader may see them (H3).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntryIndex {
-    /// Every entry from this place in the log on is here, and so is every byte from this offset on.
+    /// The index covers every entry from this log index on, and every byte from this offset on.
     begins: (u64, Offset),
-    /// Behind the last entry of a whole group.
+    /// The end of the last whole transaction.
     end: Offset,
     whole: VecDeque<IndexEntry>,
     pending: Vec<IndexEntry>,
 }
 
 impl EntryIndex {
-    /// An index of what comes from place `log_index` in the log on, where the tail is `tail`.
+    /// Returns an empty index that begins at `log_index`, where the tail is `tail`.
     pub fn beginning_at(log_index: u64, tail: Offset) -> Self {
         EntryIndex {
             begins: (log_index, tail),
@@ -51,12 +50,12 @@ impl EntryIndex {
         }
     }
 
-    /// The place in the log where it begins.
+    /// The first log index that it covers.
     pub fn begins_at(&self) -> u64 {
         self.begins.0
     }
 
-    /// Adds an admitted entry; `tail` is the journal's, if that is at the end of this entry now.
+    /// Adds an admitted entry. `tail` is the journal's new tail if the entry ends a transaction.
     pub fn push(&mut self, entry: IndexEntry, tail: Option<Offset>) {
         self.pending.push(entry);
         if let Some(tail) = tail {
@@ -65,7 +64,7 @@ impl EntryIndex {
         }
     }
 
-    /// The journal begins at `tail`; there was nothing before.
+    /// Makes an empty journal begin at `tail`.
     pub fn begin(&mut self, tail: Offset) {
         debug_assert!(
             self.whole.is_empty(),
@@ -74,12 +73,12 @@ impl EntryIndex {
         self.end = tail;
     }
 
-    /// Forgets the fragments of an unfinished group.
+    /// Drops the fragments of an unfinished transaction.
     pub fn discard_pending(&mut self) {
         self.pending.clear();
     }
 
-    /// Forgets the entries before place `log_index`, where the tail was `tail`.
+    /// Drops the entries before `log_index`, where the tail was `tail`.
     pub fn forget_before(&mut self, log_index: u64, tail: Offset) {
         while self.whole.front().is_some_and(|e| e.log_index < log_index) {
             self.whole.pop_front();
@@ -87,7 +86,7 @@ impl EntryIndex {
         self.begins = (log_index, tail);
     }
 
-    /// Whether what `seek` wants is not before this stretch.
+    /// Whether `seek` is at or after the start of this index.
     fn reaches_back_to(&self, seek: Seek) -> bool {
         match seek {
             Seek::Offset(offset) => offset >= self.begins.1,
@@ -95,8 +94,8 @@ impl EntryIndex {
         }
     }
 
-    /// Entries of whole groups as `seek` wants them, `most` at the most; none when it is at the end or beyond it. `None` when
-    /// it is before what is known here.
+    /// Returns up to `most` entries of whole transactions, starting at `seek`. The list is empty at or past the end. Returns `None` if
+    /// `seek` is before the start of this index.
     pub fn read(&self, seek: Seek, most: usize) -> Option<Vec<IndexEntry>> {
         if !self.reaches_back_to(seek) {
             return None;

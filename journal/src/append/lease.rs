@@ -1,30 +1,29 @@
-//! The leader's side of the lease: whether a claim may be proposed.
+//! Decides whether the leader may propose a claim for the lease.
 //!
-//! The leader counts a lease from when it *applied* a renewal, its holder from when it *sent* it, minus a
-//! margin: so the holder's always ends first. A new leader knows nothing of renewals that its
-//! predecessor acknowledged a moment ago; it waits a full lease from the first entry of its own term. Model:
-//! `newleader_no_wait` and `lease_from_response` lose a write each when either rule is dropped.
+//! The leader counts a lease from when it *applied* a renewal. The holder counts from when it *sent* the renewal, minus a margin, so the
+//! holder's lease always ends first. A new leader can't know which renewals its predecessor has just acknowledged, so it waits a full lease
+//! from the first entry of its own term. Without either rule the model loses a write (`lease_from_response`, `newleader_no_wait`).
 
 use super::WriterState;
 use redoubt_types::{BootTime, HolderId};
 use std::time::Duration;
 
-/// What a leader may do with a claim.
+/// The leader's decision on a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseDecision {
-    /// Propose it, naming the renewals seen.
+    /// The leader may propose the claim, with the number of renewals that it has seen.
     Free {
         /// Renewals applied as of this decision.
         seen_renewals: u64,
     },
     /// Another holder's lease has not ended.
     Held {
-        /// Until it ends, if it is not renewed again.
+        /// The time left, unless the lease is renewed.
         remaining: Duration,
     },
 }
 
-/// Remembers when this node last applied a renewal. One per node, fed by its state machine.
+/// The time at which this node last applied a renewal. The node's state machine updates it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaseKeeper {
     renewals: u64,
@@ -33,7 +32,7 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// An entry of Raft term `term` was applied at `now`, after which `renewals` had been applied in all.
+    /// Records that an entry of Raft term `term` was applied at `now`. `renewals` is the total after that entry.
     pub fn on_applied(&mut self, term: u64, renewals: u64, now: BootTime) {
         if self.term != Some(term) || self.renewals != renewals {
             self.renewed_at = now;
@@ -42,19 +41,18 @@ impl LeaseKeeper {
         self.renewals = renewals;
     }
 
-    /// Time until the current lease ends, zero when it has; for display.
+    /// Returns the time until the current lease expires, or zero if it has expired.
     pub fn remaining(&self, writer: &WriterState, now: BootTime) -> Duration {
         self.renewed_at.plus(writer.lease).since(now)
     }
 
-    /// Whether `asking` may become the writer now. Only to be asked by a leader that has applied an entry of
-    /// its own term.
+    /// Decides whether `asking` may become the writer now. The caller must be a leader that has applied an entry of its own term.
     pub fn decide(&self, writer: Option<&WriterState>, asking: HolderId, now: BootTime) -> LeaseDecision {
         let free = LeaseDecision::Free {
             seen_renewals: self.renewals,
         };
         let Some(writer) = writer else { return free };
-        // The same process takes a new epoch: whatever it holds back is bound to its old one.
+        // The same process may claim again at once, since the replies that it holds are bound to its old epoch.
         if writer.released || writer.holder == asking {
             return free;
         }

@@ -1,9 +1,10 @@
-//! Admission: what of the log joins the journal.
+//! Admission decides which entries of the log join the journal.
 //!
-//! Decides, in log order and from nothing but the log, whether an entry is admitted, and what position, epoch,
-//! session and lineage follow. It promises that every node which has applied the same log decides the
-//! same. It must not know sockets, files, clocks, or who leads: the one decision that needs a clock,
-//! whether a lease may be given away, is [`lease`]'s, and is checked again here through the renewal that it saw.
+//! It applies entries in log order, and derives the position, epoch, session and lineage from the log alone. So all nodes that have applied
+//! the same log reach the same verdicts.
+//!
+//! It must not know sockets, files, clocks or the leader. Only the decision to grant a lease needs a clock. [`lease`] makes that decision,
+//! and the state machine checks that no renewal was applied since.
 
 mod admission;
 mod command;

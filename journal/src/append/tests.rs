@@ -1,4 +1,4 @@
-//! Admission against a model that keeps every byte, and the hazards' interleavings by name.
+//! Tests admission against a model that keeps every byte, and with the interleavings of the hazards.
 
 use super::*;
 use bytes::Bytes;
@@ -342,13 +342,13 @@ fn bytes_are_taken_under_the_lineage_s_last_replid_only() {
 #[derive(Clone, Debug)]
 enum Step {
     Claim(u64),
-    /// An append at the pending end, cut from a stream of groups at these two points.
+    /// An append at the pending end. The number selects the payload.
     Append(u8),
-    /// The n-th last command of the log once more.
+    /// A repeat of the n-th last command of the log.
     Again(usize),
     /// An append of an older or never granted epoch.
     OtherEpoch(u64),
-    /// Right in all but the offset.
+    /// An append that is correct except for its offset.
     Shifted(i8),
     Renew,
     Release,
@@ -366,7 +366,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A payload by number: whole groups, or one of the fragments of a transaction.
+/// Returns payload number `n`: whole transactions, or a fragment of one.
 fn payload(n: u8, in_group: bool) -> Vec<u8> {
     let group = [MULTI, SELECT, SET, EXEC].concat();
     match (n % 4, in_group) {
@@ -380,8 +380,8 @@ fn payload(n: u8, in_group: bool) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// Whatever is applied, in whatever order: the journal is the concatenation of what was said to be admitted,
-    /// each byte once; nothing of a fenced epoch joins; the tail only grows; the chain is that of the bytes.
+    /// For any sequence of commands, the journal is the concatenation of the admitted payloads, with each byte once. Nothing of a fenced
+    /// epoch joins, the tail only grows, and the chain matches the bytes.
     #[test]
     fn the_journal_is_what_was_admitted(steps in prop::collection::vec(step(), 1..80)) {
         let mut a = begun();
@@ -530,7 +530,7 @@ fn h22_a_journal_that_holds_nothing_begins_with_a_server_that_served_before() {
     assert!(
         matches!(next, Verdict::Admitted { frame, .. } if frame.first_txid.get() == 1 && frame.db == Db::new(3))
     );
-    // It is one that holds something now.
+    // The journal holds data now.
     for other in [adopt, adopted(10)] {
         assert!(matches!(
             a.apply(&Command::Adopt(other)),

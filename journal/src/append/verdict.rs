@@ -1,27 +1,27 @@
-//! What admission says: where the journal stands, who writes, and what became of an entry.
+//! The results of admission: the journal's position, its writer, and the verdict on each entry.
 
 use super::Events;
 use redoubt_types::{Base, Chain, ClusterId, Db, Epoch, HolderId, Lineage, Offset, RunId, Txid, WallTime};
 use std::time::Duration;
 
-/// Where the journal stands.
+/// The journal's position in the stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// End of the last whole group: what readers follow.
+    /// End of the last whole transaction. Readers see nothing beyond it.
     pub tail: Offset,
     /// Chain at the tail.
     pub tail_chain: Chain,
-    /// End of the last admitted byte; beyond the tail while a large group's fragments arrive.
+    /// End of the admitted bytes. It lies beyond the tail while the fragments of a large transaction arrive.
     pub pending_end: Offset,
-    /// Chain there.
+    /// Chain at the pending end.
     pub pending_chain: Chain,
-    /// Groups before the tail.
+    /// The number of transactions before the tail.
     pub groups: u64,
     /// The database selected at the tail.
     pub db: Db,
 }
 
-/// Which server process an epoch promotes, or resumes.
+/// The record of the server process that an epoch promotes or resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// The epoch.
@@ -30,7 +30,7 @@ pub struct Session {
     pub run_id: RunId,
     /// The tail at which it is promoted.
     pub at: Offset,
-    /// What the server is, such as `redis 7.0.15`.
+    /// The server's product and version, such as `redis 7.0.15`.
     pub server: String,
 }
 
@@ -41,31 +41,31 @@ pub struct WriterState {
     pub epoch: Epoch,
     /// Its process.
     pub holder: HolderId,
-    /// Its name, for people; behind a tab, where clients reach it.
+    /// Its display name. A tab and its address for clients may follow.
     pub name: String,
     /// Its wall clock when it asked for the epoch.
     pub since: WallTime,
     /// How long its lease lasts from each renewal.
     pub lease: Duration,
-    /// It gave the lease back: its epoch is over.
+    /// Whether it has released the lease, which ends its epoch.
     pub released: bool,
     /// Its wall clock at its newest renewal.
     pub renewed_wall: WallTime,
 }
 
 impl WriterState {
-    /// What it is called.
+    /// Its display name, without the address.
     pub fn called(&self) -> &str {
         self.name.split_once('\t').map_or(&*self.name, |(name, _)| name)
     }
 
-    /// Where clients reach it, `host:port`, if it said so.
+    /// Its address for clients as `host:port`, if it gave one.
     pub fn address(&self) -> Option<&str> {
         self.name.split_once('\t').map(|(_, address)| address)
     }
 }
 
-/// Everything that a new writer decides from, as of its claim's own position in the log.
+/// The state on which a new writer bases its decisions, as of its claim's log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
     /// The new epoch.
@@ -76,32 +76,32 @@ pub struct Granted {
     pub lineage: Lineage,
     /// The newest session record.
     pub session: Option<Session>,
-    /// The writer before.
+    /// The previous writer.
     pub previous: Option<WriterState>,
 }
 
-/// How an admitted payload lies among the groups.
+/// The place of an admitted payload among the transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Groups that end in it.
+    /// The number of transactions that end in the payload.
     pub groups: u32,
-    /// Txid of the first group that ends in it, or that it is part of.
+    /// The txid of the first transaction that ends in the payload, or to which the payload belongs.
     pub first_txid: Txid,
     /// The database selected before it.
     pub db: Db,
-    /// Whether it begins a group.
+    /// Whether it begins a transaction.
     pub at_group_start: bool,
     /// Whether the tail is now at its end.
     pub whole: bool,
 }
 
-/// Why an entry of the log is nothing.
+/// The reason why an entry of the log has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The journal has no first entry yet.
     #[error("the journal has not begun")]
     NotBootstrapped,
-    /// The journal has begun already, as another one.
+    /// The journal has already begun with another cluster id.
     #[error("the journal belongs to cluster {0} already")]
     OtherCluster(ClusterId),
     /// The epoch is not the current one.
@@ -109,9 +109,9 @@ pub enum Refused {
     Fenced {
         /// The epoch of the entry.
         asked: Epoch,
-        /// The current one.
+        /// The current epoch.
         current: Epoch,
-        /// The current one is over as well.
+        /// Whether the current epoch was released.
         released: bool,
     },
     /// No writer has that epoch yet.
@@ -120,49 +120,49 @@ pub enum Refused {
     /// The lease was renewed after the leader decided that it was over.
     #[error("the lease was renewed while the claim was on its way")]
     LeaseRenewed,
-    /// The replid is not the one to write under, or the lineage does not take it.
+    /// The replid is not the lineage's last, or the lineage refuses the new step.
     #[error("{0}")]
     Lineage(String),
-    /// Offset or chain is not the pending end, nor is it a retry.
+    /// The offset or chain doesn't match the pending end, and the append is not a retry.
     #[error("the append begins at {start} with chain {chain}; the pending end is {} with chain {}", .at.pending_end, .at.pending_chain)]
     Mismatch {
-        /// Where it begins.
+        /// The append's first offset.
         start: Offset,
-        /// Its chain before.
+        /// The append's chain at that offset.
         chain: Chain,
-        /// Where the journal stands.
+        /// The journal's position.
         at: Box<Position>,
     },
     /// The payload's checksum is wrong.
     #[error("the payload's CRC-32 is {found:08x}, its writer computed {expected:08x}")]
     Checksum {
-        /// As its writer computed it.
+        /// The checksum that the writer computed.
         expected: u32,
-        /// As it is.
+        /// The actual checksum.
         found: u32,
     },
-    /// The payload is neither whole groups nor a fragment of one.
+    /// The payload is neither whole transactions nor a fragment of one.
     #[error("the payload is neither whole groups nor a fragment of one: {0}")]
     Framing(String),
-    /// The session does not stand at the tail.
+    /// The session's offset is not the tail.
     #[error("a session at {at} was recorded where the tail is {tail}")]
     SessionNotAtTail {
-        /// Where it was said to be.
+        /// The session's offset.
         at: Offset,
         /// The tail.
         tail: Offset,
     },
-    /// The base can't be the journal's.
+    /// The base can't become the journal's base.
     #[error("the base can't be the journal's: {0}")]
     Base(String),
 }
 
-/// What became of an entry of the log.
+/// The result of applying an entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The entry changes nothing here: a new leader's first, a membership, or a change of the catalog that took no effect.
+    /// The entry changes nothing here. It is a new leader's first entry, a membership, or a catalog change that had no effect.
     Blank,
-    /// Done: genesis, renewal, release, session, lineage, base, or a change of the catalog.
+    /// A genesis, renewal, release, session, lineage, base or catalog change succeeded.
     Done,
     /// Bytes joined the journal.
     Admitted {
@@ -170,51 +170,51 @@ pub enum Verdict {
         end: Offset,
         /// The tail after them.
         tail: Offset,
-        /// How they lie.
+        /// Their place among the transactions.
         frame: Frame,
     },
-    /// Bytes that had joined before under the same epoch: the success it was, once more.
+    /// A retry: these bytes have already joined under the same epoch. It counts as a success.
     Duplicate {
         /// Their end.
         end: Offset,
         /// The tail.
         tail: Offset,
     },
-    /// The journal begins here, with the dataset of a server that served before.
+    /// The journal begins at this offset, with the dataset of an adopted server.
     Adopted(Offset),
     /// A new writer.
     Granted(Box<Granted>),
-    /// Nothing.
+    /// The entry was refused and has no effect.
     Refused(Refused),
 }
 
-/// All of an [`Admission`] between two groups.
+/// The whole state of an [`Admission`] between two transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The cluster.
     pub cluster: ClusterId,
     /// The lineage.
     pub lineage: Lineage,
-    /// End of the last group.
+    /// End of the last transaction.
     pub tail: Offset,
-    /// Chain there.
+    /// Chain at the tail.
     pub tail_chain: Chain,
-    /// Groups before it.
+    /// The number of transactions before the tail.
     pub groups: u64,
-    /// The database selected there.
+    /// The database selected at the tail.
     pub db: Db,
     /// The newest writer.
     pub writer: Option<WriterState>,
     /// The newest session record.
     pub session: Option<Session>,
-    /// As of [`Admission::renewals`].
+    /// The value of [`Admission::renewals`].
     pub renewals: u64,
-    /// What a retry is known by, oldest first.
+    /// The entry boundaries that identify a retry, oldest first.
     pub boundaries: Vec<(Offset, Chain)>,
     /// The journal's base.
     pub base: Option<Base>,
-    /// As of [`Admission::begins`].
+    /// The value of [`Admission::begins`].
     pub begins: (Offset, Chain),
-    /// What became of writers and bases.
+    /// The history of writers and bases.
     pub events: Events,
 }

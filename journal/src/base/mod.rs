@@ -1,10 +1,10 @@
-//! Bases: what stands for all of the journal before an offset.
+//! Manages bases. A base replaces all of the journal before an offset.
 //!
-//! The RDB of a base comes to every node by itself, beside the log (`shelf`, and `store` as what the rest of the node sees of it);
-//! which base is the journal's is an entry of the log ([`crate::append::NewBase`]). Which replay makes the next one is the leader's to
-//! say (`turn`). What may go from the log once a base covers it is decided in `crate::raft`.
+//! Each node receives a base's RDB outside the log. `shelf` stores it, and `store` is the interface for the rest of the node. A log entry
+//! ([`crate::append::NewBase`]) makes it the journal's current base. The leader chooses the replay that makes the next base (`turn`).
+//! `crate::raft` decides how much of the log to trim.
 //!
-//! Promises that a base is held whole, as its checksums say, or not at all: also after a crash at any step.
+//! A node holds a base whole and with matching checksums, or not at all, even after a crash at any step.
 
 mod retention;
 mod shelf;

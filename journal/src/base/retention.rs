@@ -1,14 +1,14 @@
-//! What is kept of the past: which bases, and so the editlogs behind the oldest of them. Pure.
+//! Decides which bases a node keeps. The node also keeps the editlogs after the oldest of them. This module is pure.
 
 use redoubt_types::{Base, Offset, WallTime};
 use std::time::Duration;
 
-/// How much of the past can be restored.
+/// The limits on the history that is kept for restores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Every moment of so long.
+    /// Every moment within this age can be restored.
     pub age: Duration,
-    /// But no more bytes than this, bases and editlogs together. The newest base, and all behind it, is kept in any case.
+    /// The limit for bases and editlogs together, which overrides `age`. The newest base and the stream after it are always kept.
     pub bytes: u64,
 }
 
@@ -22,31 +22,31 @@ impl Default for Retention {
     }
 }
 
-/// What is kept.
+/// The part of the history to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Bases from here on, and editlogs that hold a later byte.
+    /// Bases at or after this offset are kept, and so are editlogs that hold a later byte.
     pub from: Offset,
 }
 
 impl Retention {
-    /// Only the newest base, and what is behind it: all that a disk without room for more can keep.
+    /// Keeps only the newest base and the stream after it, for a disk that has no space for more.
     pub const NEWEST: Retention = Retention {
         age: Duration::ZERO,
         bytes: 0,
     };
 
-    /// What to keep of a journal that begins at `beginning` and ends at `tail`, `bases` being those that the node holds up to the
-    /// journal's own, which is the last of them, oldest first.
+    /// Returns the part to keep of a journal that runs from `beginning` to `tail`. `bases` lists the bases that the node holds, oldest
+    /// first, and ends with the journal's current base.
     ///
-    /// The oldest point to start from (the first base, or the empty beginning of all) may go once the next one is so old that every
-    /// moment that must be restorable lies behind it; or when there is too much. A clock that steps back keeps more.
+    /// A restore starts from a base, or from the empty start of the journal. The oldest such point is dropped once the next base has
+    /// reached the retention age, or when the history exceeds the byte limit. A clock that steps back keeps more.
     pub fn keeps(&self, beginning: Offset, tail: Offset, bases: &[Base], now: WallTime) -> Kept {
         let since = |offset: Offset| tail.since(offset).unwrap_or(0);
         let sizes = |bases: &[Base]| bases.iter().map(|b| b.bytes).sum::<u64>();
         let age_ms = self.age.as_millis() as u64;
         let is_old = |base: &Base| base.captured.ms().saturating_add(age_ms) <= now.ms();
-        // From the very first byte no base is needed; from later on, editlogs before the first base are of no use.
+        // A log that begins at offset 0 needs no base. In any other log, the editlogs before the first base are useless.
         let mut kept = match bases.first() {
             Some(first) if beginning > Offset::ZERO => first.at(),
             _ => beginning,
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use crate::base::shelf::tests::base_of;
 
-    /// A base at an offset, captured at that many milliseconds, of so many bytes.
+    /// Returns a base of size `bytes` at offset `at`, captured at `at` milliseconds.
     fn base(at: u64, bytes: u64) -> Base {
         Base {
             captured: WallTime::from_ms(at),

@@ -1,16 +1,16 @@
-//! The bases in a data directory, under `bases/`. All calls block.
+//! Stores the bases of a data directory under `bases/`. All calls block.
 //!
 //! ```text
-//! AT-CHECKSUM.part   an RDB that is on its way; what is there of it up to a multiple of a chunk is gone on from
-//! AT-CHECKSUM.rdb    one that is whole
-//! AT-CHECKSUM.sums   what it is, and a checksum of each chunk; written last: without it nothing is held
+//! AT-CHECKSUM.part   an incomplete RDB; a transfer resumes after its last whole chunk
+//! AT-CHECKSUM.rdb    a complete RDB
+//! AT-CHECKSUM.sums   the manifest and a checksum of each chunk; written last, and required for the base to count as held
 //! ```
 //!
-//! The room for an RDB is set aside before any of it comes. One for which there is none takes nothing, and one that is on its way gives
-//! back what it has when nobody goes on with it, at once if the log lacks room ([`Shelf::tidy`]): a base must never be what stops the log.
+//! A base must never stop the log. The space for an RDB is allocated before its first byte arrives, and an RDB that doesn't fit takes no
+//! space. An abandoned transfer is removed after a while, or at once if the log lacks space ([`Shelf::tidy`]).
 //!
-//! A crash leaves any prefix of these steps, each of which is gone on from or begun anew: `part` is written and synced, its checksum
-//! compared, renamed to `rdb`, then `sums` is published. What a checksum does not confirm is removed and never shown.
+//! Storing a base has four steps: write and sync `part`, compare its checksum, rename it to `rdb`, and publish `sums`. After a crash at any
+//! step, the transfer resumes or restarts. Data that no checksum confirms is removed and never served.
 
 use super::sums;
 use bytes::{Bytes, BytesMut};
@@ -23,39 +23,39 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-/// Under the data directory.
+/// The directory's name within the data directory.
 pub(crate) const BASES: &str = "bases";
-/// How much of an RDB is written between two syncs: what a cut connection costs at most.
+/// The bytes of an RDB that are written between two syncs. A broken connection loses at most this much.
 const SYNC_BYTES: u64 = 8 * 1024 * 1024;
-/// RDBs on their way, and whole ones that are newer than the journal's base, of each at most: a fold that came to nothing leaves one.
+/// The maximum number of incomplete RDBs. A failed compaction may leave one behind.
 const STRANGERS_MAX: usize = 2;
-/// How many times [`Shelf::tidy`] finds an RDB that nobody goes on with before it removes it: ten minutes, once a second.
+/// The calls of [`Shelf::tidy`] after which an abandoned transfer is removed: ten minutes, at one call a second.
 const LEFT_MAX: u32 = 600;
-/// One that was found whole more often than that has had its time to become the journal's.
+/// The calls of `tidy` after which a complete base has had enough time to become the journal's base.
 const SETTLED: u32 = 60;
-/// Bytes of a `sums` file at most: those of an RDB of 16 TiB.
+/// The maximum size of a `sums` file, which is enough for an RDB of 16 TiB.
 const SUMS_BYTES_MAX: usize = 256 * 1024 * 1024 + 64 * 1024;
 
-/// Why a base was not taken.
+/// The reason why a base was not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum PutError {
-    /// What came is not what its manifest says.
+    /// The received data doesn't match the manifest.
     #[error("base {name}: {why}")]
     Bad {
         /// The base.
         name: BaseName,
-        /// What is wrong.
+        /// The mismatch.
         why: String,
     },
-    /// Somebody else is giving it to this node.
+    /// Another sender is uploading the same base to this node.
     #[error("base {0} is being given to this node by somebody else")]
     Busy(BaseName),
-    /// What an earlier transfer had left was not what it should have been: a crash can do that to what was not synced.
+    /// The data left by an earlier transfer was damaged. A crash can do that to unsynced data.
     #[error(
         "what an earlier transfer had left of base {0} was damaged: it has to come again from its beginning"
     )]
     Again(BaseName),
-    /// There is no room for it.
+    /// The disk has no space for the base.
     #[error("there is no room on this node's disk for base {0}")]
     NoRoom(BaseName),
     /// It could not be written.
@@ -63,31 +63,31 @@ pub enum PutError {
     Io {
         /// The base.
         name: BaseName,
-        /// What went wrong.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// Why a base can't be read.
+/// The reason why a base can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBaseError {
-    /// It is not here.
+    /// This node doesn't hold the base.
     #[error("base {0} is not held here")]
     NotHeld(BaseName),
-    /// This copy is not what it was.
+    /// This node's copy is damaged.
     #[error("base {name} is damaged here at byte {at}")]
     Damaged {
         /// The base.
         name: BaseName,
-        /// Where.
+        /// The first byte of the damaged chunk.
         at: u64,
     },
-    /// The operating system does not give it.
+    /// The operating system returned an error.
     #[error("base {name} can't be read: {source}")]
     Io {
         /// The base.
         name: BaseName,
-        /// What went wrong.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -114,55 +114,55 @@ impl Held {
         (self.base.bytes - at).min(BASE_CHUNK_BYTES as u64)
     }
 
-    /// Whether `chunk` is the one that begins at `at`, as it was when the base came.
+    /// Whether `chunk` has the length and checksum that were recorded for the chunk at `at`.
     fn is_chunk(&self, at: u64, chunk: &[u8]) -> bool {
         let sum = self.sums.get((at / BASE_CHUNK_BYTES as u64) as usize);
         chunk.len() as u64 == self.chunk_bytes(at) && sum == Some(&payload_crc(chunk))
     }
 }
 
-/// An RDB on its way.
+/// An RDB that is being received.
 pub(super) struct Part {
     base: Base,
     file: Arc<dyn File>,
     path: PathBuf,
-    /// Whole chunks that were written, their checksums, and the checksum of them all.
+    /// The checksum of each whole chunk that was written. `checksum` covers all of them together.
     sums: Vec<u32>,
     checksum: BaseChecksum,
-    /// Came behind them and is no whole chunk yet.
+    /// The bytes after those chunks, which don't fill a chunk yet.
     rest: BytesMut,
-    /// Written and not synced.
+    /// The number of bytes written since the last sync.
     unsynced: u64,
-    /// Some of it came in an earlier transfer.
+    /// Whether an earlier transfer wrote some of the data.
     is_resumed: bool,
     token: Arc<()>,
 }
 
-/// What there is room for.
+/// A report on the disk space for bases.
 #[derive(Clone, Debug)]
 pub struct ShelfRoom {
-    /// Bytes of the last RDB for which there was no room; 0 once one was taken.
+    /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
     pub refused: u64,
-    /// Those that have been whole for a minute.
+    /// The bases that have been complete for a minute.
     pub settled: BTreeSet<BaseName>,
-    /// Bytes of those on their way. Their room is theirs already.
+    /// The total size of the RDBs that are being received. Their space is already allocated.
     pub coming: u64,
-    /// The volume that they lie on.
+    /// The volume that holds the bases.
     pub volume: Volume,
 }
 
-/// The directory.
+/// The directory of bases.
 pub(super) struct Shelf {
     files: Arc<dyn Files>,
     dir: PathBuf,
     held: BTreeMap<BaseName, Held>,
-    /// On their way: their bytes, and what is alive as long as whoever takes them.
+    /// The size of each RDB that is being received, and a token that lives as long as its transfer.
     taken: BTreeMap<BaseName, (u64, Weak<()>)>,
-    /// Those to which nothing is added: how many times they were found so.
+    /// For each base that is not being received, the number of successive `tidy` calls that found it so.
     idle: BTreeMap<BaseName, u32>,
     /// Bytes that a new RDB has to leave free.
     leaves: u64,
-    /// Bytes of the last RDB for which there was no room; 0 once one was taken.
+    /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
     refused: u64,
 }
 
@@ -170,7 +170,7 @@ fn stem(name: BaseName) -> String {
     format!("{:020}-{:016x}", name.at.get(), name.checksum)
 }
 
-/// The base that a file is of, and its ending.
+/// Splits a file name into the base's name and the extension.
 fn parsed(file: &str) -> Option<(BaseName, &str)> {
     let (stem, ending) = file.split_once('.')?;
     let (at, checksum) = stem.split_once('-')?;
@@ -182,10 +182,10 @@ fn parsed(file: &str) -> Option<(BaseName, &str)> {
 }
 
 impl Shelf {
-    /// Looks what is there. What is neither whole nor can be gone on from is removed.
+    /// Opens the directory. Removes the files that are neither part of a complete base nor resumable.
     ///
     /// # Errors
-    /// When the directory can't be made, read or cleaned.
+    /// When the directory can't be created, read or cleaned.
     pub(super) fn open(files: Arc<dyn Files>, data: &Path) -> io::Result<Self> {
         files.create_dir(&data.join(BASES))?;
         let mut shelf = Shelf::empty(files, data);
@@ -198,7 +198,7 @@ impl Shelf {
                     Err(e) => return Err(e),
                 },
                 Some((_, "rdb" | "part")) => {}
-                // Somebody else's are left alone.
+                // Remove our own leftovers, but leave files with foreign names alone.
                 Some(_) => rest.push(file),
                 None => tracing::warn!(file, "a file among the bases is none of ours"),
             }
@@ -207,7 +207,7 @@ impl Shelf {
             if let Some((name, "rdb")) = parsed(&file)
                 && !shelf.held.contains_key(&name)
             {
-                // Renamed, and the crash came before its sums: begun anew from what is there.
+                // The RDB has no valid `sums`, as after a crash between the two steps. Make it a `part` again, so a transfer can resume.
                 let (rdb, part) = (shelf.path(name, "rdb"), shelf.path(name, "part"));
                 match shelf.files.rename(&rdb, &part) {
                     Err(e) if is_no_room(e.kind()) => shelf.files.remove(&rdb)?,
@@ -234,7 +234,7 @@ impl Shelf {
         }
     }
 
-    /// What an opening would hold, nothing being changed.
+    /// Returns the bases that `open` would find, and changes nothing.
     ///
     /// # Errors
     /// When the directory can't be read.
@@ -257,7 +257,7 @@ impl Shelf {
         self.dir.join(format!("{}.{ending}", stem(name)))
     }
 
-    /// The base as its `sums` say, if both files are there and of the right length.
+    /// Loads a base from its `sums` file. Returns `None` if that file is damaged, or the RDB is missing or has the wrong length.
     fn load(&self, name: BaseName) -> io::Result<Option<Held>> {
         let bytes = read_small(&*self.files, &self.path(name, "sums"), SUMS_BYTES_MAX)?;
         let Some((base, sums)) = sums::decode(&bytes).filter(|(base, _)| base.name == name) else {
@@ -276,12 +276,12 @@ impl Shelf {
         Ok(Some(Held::new(base, sums)))
     }
 
-    /// What is held, oldest first.
+    /// Returns the complete bases, oldest first.
     pub(super) fn held(&self) -> Vec<Base> {
         self.held.values().map(|h| h.base.clone()).collect()
     }
 
-    /// Begins to take `base`, or goes on with what there is of it. `None` when it is held already.
+    /// Starts or resumes receiving `base`. Returns `None` if it is already held.
     pub(super) fn begin(&mut self, base: &Base) -> Result<Option<Part>, PutError> {
         if self.held.get(&base.name).is_some_and(|h| h.base == *base) {
             return Ok(None);
@@ -290,7 +290,7 @@ impl Shelf {
             let why = "another manifest of it is held here".to_owned();
             return Err(PutError::Bad { name: base.name, why });
         }
-        // Two that write to one file, of which one ends and publishes it, would leave the other writing to what is held.
+        // Allow one transfer per file. If one of two finished and published it, the other would go on writing to a held base.
         if self.is_taken(base.name) {
             return Err(PutError::Busy(base.name));
         }
@@ -301,7 +301,7 @@ impl Shelf {
         Ok(Some(part))
     }
 
-    /// To be told why `base` could not be taken. If there is no room for it, what there is of it goes: it takes what others need.
+    /// Records that `base` could not be stored, and returns `error`. If space was lacking, removes the base's files to free it.
     pub(super) fn failed(&mut self, base: &Base, error: PutError) -> PutError {
         if matches!(error, PutError::NoRoom(_)) {
             self.refused = base.bytes;
@@ -312,15 +312,15 @@ impl Shelf {
         error
     }
 
-    /// Whether somebody gives it to this node.
+    /// Whether a transfer of this base is running.
     fn is_taken(&self, name: BaseName) -> bool {
         self.taken
             .get(&name)
             .is_some_and(|(_, token)| token.strong_count() > 0)
     }
 
-    /// To be called once a second. Removes what there is of RDBs that nobody goes on with: after a while, or at once if the log lacks
-    /// room. A new one has to leave `leaves` bytes free from now on.
+    /// Removes abandoned transfers after a while, or at once if the log lacks space. From now on a new RDB must leave `leaves` bytes free.
+    /// Call this once a second.
     pub(super) fn tidy(&mut self, leaves: u64, log_lacks_room: bool) -> io::Result<ShelfRoom> {
         self.leaves = leaves;
         let names = self.files.list(&self.dir)?;
@@ -349,7 +349,7 @@ impl Shelf {
         })
     }
 
-    /// Removes what is on its way to `data`, whose node can't start for want of room.
+    /// Removes the incomplete RDBs under `data`, for a node that lacks the space to start.
     pub(super) fn clear(files: &dyn Files, data: &Path) -> io::Result<()> {
         let dir = data.join(BASES);
         let parts = files.list(&dir)?.into_iter();
@@ -386,7 +386,7 @@ impl Shelf {
             is_resumed: false,
             token: Arc::new(()),
         };
-        // What a process that was killed wrote may not have reached the disk.
+        // The writes of a killed process may not have reached the disk.
         part.file.sync_data()?;
         let there = part.file.len()?.min(base.bytes);
         let mut chunk = vec![0; BASE_CHUNK_BYTES];
@@ -401,7 +401,7 @@ impl Shelf {
         Ok(part)
     }
 
-    /// Removes the oldest ones with this ending of which none is held, but for as many as may stay beside a new one.
+    /// Removes the oldest files with this extension, so that one more stays within `STRANGERS_MAX`.
     fn make_way(&self, ending: &str) -> io::Result<()> {
         let all = self.files.list(&self.dir)?;
         let of = all.iter().filter(|f| parsed(f).is_some_and(|(_, e)| e == ending));
@@ -412,7 +412,7 @@ impl Shelf {
         Ok(())
     }
 
-    /// Ends the transfer of a base: it is held from now on.
+    /// Verifies and publishes a received base. From now on it is held.
     pub(super) fn finish(&mut self, mut part: Part) -> Result<(), PutError> {
         let name = part.base.name;
         let finished = part.write_rest().and_then(|()| {
@@ -422,7 +422,7 @@ impl Shelf {
         finished.map_err(|e| self.failed(&part.base, put_error(name, e)))?;
         let found = part.checksum.get();
         if found != name.checksum && !planted::on("h19_unverified_base") {
-            // Begun anew by the next attempt: what is here is not it.
+            // The data is wrong, so the next attempt must start from the beginning.
             self.files.remove(&part.path).map_err(|e| put_error(name, e))?;
             if part.is_resumed {
                 return Err(PutError::Again(name));
@@ -454,7 +454,7 @@ impl Shelf {
         files.sync_dir(&self.dir)
     }
 
-    /// The rest of the chunk that byte `from` of a base lies in; empty behind its end.
+    /// Returns the bytes of a base from `from` to the end of that chunk. The result is empty at or past the base's end.
     pub(super) fn read(&mut self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
         let path = self.path(name, "rdb");
         let held = self.held.get_mut(&name).ok_or(ReadBaseError::NotHeld(name))?;
@@ -466,7 +466,7 @@ impl Shelf {
         let len = held.chunk_bytes(begin);
         let file = self.files.open(&path, Mode::Read).map_err(io)?;
         let mut chunk = vec![0; len as usize];
-        // What can't be read is as damaged as what reads wrong: a file system with checksums of its own says it so.
+        // A read error counts as damage too: a file system with its own checksums reports corruption that way.
         let read = file.read_at(&mut chunk, begin);
         if !matches!(read, Ok(n) if n == chunk.len()) || !held.is_chunk(begin, &chunk) {
             held.damage.insert(begin);
@@ -476,7 +476,7 @@ impl Shelf {
         Ok(Bytes::from(chunk).slice((from - begin) as usize..))
     }
 
-    /// The chunks that were found to be damaged, by their first byte.
+    /// Returns the first byte of each chunk that was found damaged.
     pub(super) fn damage(&self) -> Vec<(BaseName, u64)> {
         let damaged = |(name, held): (&BaseName, &Held)| {
             let name = *name;
@@ -485,7 +485,7 @@ impl Shelf {
         self.held.iter().flat_map(damaged).collect()
     }
 
-    /// Puts `chunk` in the place of the damaged one at `at`, if it is what was there.
+    /// Replaces the damaged chunk at `at` with `chunk`, if `chunk` has the recorded checksum.
     pub(super) fn mend(&mut self, name: BaseName, at: u64, chunk: &[u8]) -> Result<(), PutError> {
         let path = self.path(name, "rdb");
         let Some(held) = self.held.get_mut(&name) else {
@@ -505,10 +505,10 @@ impl Shelf {
         Ok(())
     }
 
-    /// Removes a base, or what there is of it.
+    /// Removes a base, complete or not.
     pub(super) fn remove(&mut self, name: BaseName) -> io::Result<()> {
         self.held.remove(&name);
-        // The sums first: without them nothing is held.
+        // Remove `sums` first: without it the base no longer counts as held.
         for ending in ["sums", "rdb", "part"] {
             match self.files.remove(&self.path(name, ending)) {
                 Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
@@ -518,7 +518,7 @@ impl Shelf {
         self.files.sync_dir(&self.dir)
     }
 
-    /// Removes everything of which `keep` says no, whole or on its way; returns the names.
+    /// Removes all bases that `keep` rejects, complete or not, and returns their names.
     pub(super) fn retain(&mut self, keep: impl Fn(BaseName) -> bool) -> io::Result<Vec<BaseName>> {
         let mut gone = Vec::new();
         for file in self.files.list(&self.dir)? {
@@ -535,7 +535,7 @@ impl Shelf {
         Ok(gone)
     }
 
-    /// Bytes of all files.
+    /// The total size of the complete RDBs.
     pub(super) fn bytes(&self) -> u64 {
         self.held.values().map(|h| h.base.bytes).sum()
     }
@@ -549,18 +549,18 @@ fn put_error(name: BaseName, source: io::Error) -> PutError {
 }
 
 impl Part {
-    /// Whole chunks that were written, bytes.
+    /// The number of bytes written to the file.
     pub(super) fn stored(&self) -> u64 {
         let chunks = self.sums.len() as u64;
         (chunks * BASE_CHUNK_BYTES as u64).min(self.base.bytes)
     }
 
-    /// Bytes that came.
+    /// The number of bytes received.
     pub(super) fn came(&self) -> u64 {
         self.stored() + self.rest.len() as u64
     }
 
-    /// Whether all came.
+    /// Whether all bytes were received.
     pub(super) fn is_whole(&self) -> bool {
         self.came() == self.base.bytes
     }
@@ -570,7 +570,7 @@ impl Part {
         self.checksum = self.checksum.extend(chunk);
     }
 
-    /// Takes the bytes that follow. Returns whether what was stored before is durable now.
+    /// Appends the next bytes. Returns whether the file was synced, which makes all stored chunks durable.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<bool, PutError> {
         let name = self.base.name;
         if self.came() + bytes.len() as u64 > self.base.bytes {

@@ -1,4 +1,4 @@
-//! The bases as the node's tasks see them: workers do all that blocks, one job after the other.
+//! The async interface to the bases. Workers run the blocking jobs, one at a time.
 
 use super::shelf::{Part, PutError, ReadBaseError, Shelf, ShelfRoom};
 use crate::workers::Duty;
@@ -20,7 +20,7 @@ pub struct BaseStore {
     held: watch::Sender<Vec<Base>>,
 }
 
-/// A base on its way to this node.
+/// A base that this node is receiving.
 pub struct Incoming {
     store: BaseStore,
     base: Base,
@@ -35,7 +35,7 @@ impl BaseStore {
     /// Opens the bases under the data directory `dir`. Blocks.
     ///
     /// # Errors
-    /// When the directory can't be read or cleaned, or no thread can be had.
+    /// When the directory can't be read or cleaned, or no thread can be started.
     pub fn open(env: &Env, dir: &Path) -> io::Result<Self> {
         let mut shelf = Shelf::open(env.files().clone(), dir)?;
         let held = watch::Sender::new(shelf.held());
@@ -48,7 +48,7 @@ impl BaseStore {
         Ok(BaseStore { jobs, worker, held })
     }
 
-    /// The bases that are held whole under the data directory `dir`, nothing in it being changed. Blocks.
+    /// Returns the complete bases under the data directory `dir`, and changes nothing. Blocks.
     ///
     /// # Errors
     /// When they can't be read.
@@ -56,10 +56,10 @@ impl BaseStore {
         Shelf::peek(env.files().clone(), dir)
     }
 
-    /// Removes what is on its way to `dir`, whose node can't start for want of room. Blocks.
+    /// Removes the incomplete bases under `dir`, for a node that lacks the space to start. Blocks.
     ///
     /// # Errors
-    /// When it can't be removed.
+    /// When they can't be removed.
     pub fn clear(env: &Env, dir: &Path) -> io::Result<()> {
         Shelf::clear(&**env.files(), dir)
     }
@@ -74,7 +74,7 @@ impl BaseStore {
             let done = job(shelf);
             let now = shelf.held();
             held.send_if_modified(|held| std::mem::replace(held, now) != *held);
-            // Whoever asked may have left.
+            // The caller may have stopped waiting.
             drop(answer.send(done));
         });
         self.jobs.send(job).map_err(|_| ended())?;
@@ -82,20 +82,20 @@ impl BaseStore {
         answered.await.map_err(|_| ended())
     }
 
-    /// What is held, oldest first, as it changes.
+    /// Subscribes to the list of complete bases, oldest first.
     pub fn held(&self) -> watch::Receiver<Vec<Base>> {
         self.held.subscribe()
     }
 
-    /// Whether this very base is held whole.
+    /// Whether a complete base with exactly this manifest is held.
     pub fn holds(&self, base: &Base) -> bool {
         self.held.borrow().contains(base)
     }
 
-    /// Begins to take a base, or goes on with what there is of it; `None` when it is held already.
+    /// Starts or resumes receiving a base. Returns `None` if it is already held.
     ///
     /// # Errors
-    /// [`PutError`].
+    /// When another transfer of it is running, it is held with another manifest, or its file can't be allocated.
     pub async fn begin(&self, base: Base) -> Result<Option<Incoming>, PutError> {
         let name = base.name;
         let of = base.clone();
@@ -105,33 +105,33 @@ impl BaseStore {
         Ok(part.map(|part| Incoming { store, base, part }))
     }
 
-    /// The bytes of a base from `from` on, as many as are checked at once; empty behind its end.
+    /// Returns the bytes of a base from `from` to the end of that chunk. The result is empty at or past the base's end.
     ///
     /// # Errors
-    /// [`ReadBaseError`].
+    /// When the base is not held, is damaged or can't be opened.
     pub async fn read(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
         let read = self.with(move |shelf| shelf.read(name, from)).await;
         read.map_err(|source| ReadBaseError::Io { name, source })?
     }
 
-    /// Where bases were found to be damaged.
+    /// Returns the first byte of each chunk that was found damaged.
     ///
     /// # Errors
-    /// When the thread that knows has ended.
+    /// When the worker has ended.
     pub async fn damage(&self) -> io::Result<Vec<(BaseName, u64)>> {
         self.with(|shelf| shelf.damage()).await
     }
 
-    /// Puts what was there into the place of what is damaged.
+    /// Replaces the damaged chunk at `at` with `chunk`.
     ///
     /// # Errors
-    /// [`PutError`], also when `chunk` is something else.
+    /// When `chunk` doesn't have the recorded checksum, or can't be written.
     pub async fn mend(&self, name: BaseName, at: u64, chunk: Bytes) -> Result<(), PutError> {
         let mended = self.with(move |shelf| shelf.mend(name, at, &chunk)).await;
         mended.map_err(|source| PutError::Io { name, source })?
     }
 
-    /// Removes all of which `keep` says no, whole or on its way; returns what went.
+    /// Removes all bases that `keep` rejects, complete or not, and returns their names.
     ///
     /// # Errors
     /// When their files can't be removed.
@@ -142,8 +142,8 @@ impl BaseStore {
         self.with(move |shelf| shelf.retain(keep)).await?
     }
 
-    /// To be called once a second: removes what there is of bases that nobody goes on with, at once if the log lacks room. One that comes
-    /// from now on has to leave `leaves` bytes free.
+    /// Removes abandoned transfers after a while, or at once if the log lacks space. From now on a new base must leave `leaves` bytes free.
+    /// Call this once a second.
     ///
     /// # Errors
     /// When files can't be removed.
@@ -151,25 +151,25 @@ impl BaseStore {
         self.with(move |shelf| shelf.tidy(leaves, log_lacks_room)).await?
     }
 
-    /// Bytes of what is held.
+    /// Returns the total size of the complete bases.
     ///
     /// # Errors
-    /// When the thread that knows has ended.
+    /// When the worker has ended.
     pub async fn bytes(&self) -> io::Result<u64> {
         self.with(|shelf| shelf.bytes()).await
     }
 }
 
 impl Incoming {
-    /// Bytes of it that came, and need not come again.
+    /// The number of bytes that were received and need not be sent again.
     pub fn came(&self) -> u64 {
         self.part.came()
     }
 
-    /// Takes the bytes that follow; returns what is durable now, if that is more than before.
+    /// Appends the next bytes. Also returns the number of durable bytes, if it has grown.
     ///
     /// # Errors
-    /// [`PutError`]; it is to be begun again then.
+    /// When the bytes exceed the base's size or can't be written. The caller must then begin the transfer again.
     pub async fn write(self, bytes: Bytes) -> Result<(Self, Option<u64>), PutError> {
         let Incoming {
             store,
@@ -188,15 +188,15 @@ impl Incoming {
         Ok((Incoming { store, base, part }, durable))
     }
 
-    /// Whether all of it came.
+    /// Whether all bytes were received.
     pub fn is_whole(&self) -> bool {
         self.part.is_whole()
     }
 
-    /// Ends the transfer: the base is held from now on.
+    /// Ends the transfer. From now on the base is held.
     ///
     /// # Errors
-    /// [`PutError`], when what came is not as the manifest says, or can't be kept.
+    /// When the data doesn't match the manifest, or can't be stored.
     pub async fn finish(self) -> Result<(), PutError> {
         let Incoming { store, base, part } = self;
         let name = base.name;

@@ -1,12 +1,12 @@
-//! The file beside a base's RDB: its manifest, and a checksum of each chunk, so that a reader is never given a byte that rotted.
+//! Encodes the file beside a base's RDB. It holds the manifest and a checksum of each chunk, so a reader never gets corrupt bytes.
 //!
 //! ```text
 //! 0   magic "RDBTBSUM"
 //! 8   version, u32
-//! 12  bytes of the manifest, u32
-//! 16  the manifest, as of redoubt.v1.Base
-//! ..  CRC-32 of each chunk of BASE_CHUNK_BYTES, the last one shorter
-//! ..  CRC-32 of all before
+//! 12  length of the manifest, u32
+//! 16  the manifest, as a redoubt.v1.Base
+//! ..  CRC-32 of each chunk of BASE_CHUNK_BYTES; the last chunk may be shorter
+//! ..  CRC-32 of all preceding bytes
 //! ```
 
 use prost::Message;
@@ -18,12 +18,12 @@ const MAGIC: &[u8; 8] = b"RDBTBSUM";
 const VERSION: u32 = 1;
 const MANIFEST_AT: usize = 16;
 
-/// Chunks that an RDB of so many bytes has.
+/// The number of chunks in an RDB of size `bytes`.
 fn chunks_of(bytes: u64) -> u64 {
     bytes.div_ceil(BASE_CHUNK_BYTES as u64)
 }
 
-/// The file's bytes.
+/// Encodes the file.
 pub(super) fn encode(base: &Base, sums: &[u32]) -> Vec<u8> {
     let manifest = redoubt_proto::base(base).encode_to_vec();
     let mut b = Vec::with_capacity(MANIFEST_AT + manifest.len() + 4 * sums.len() + 4);
@@ -39,7 +39,7 @@ pub(super) fn encode(base: &Base, sums: &[u32]) -> Vec<u8> {
     b
 }
 
-/// Reads them; `None` when they are damaged, or of another version.
+/// Decodes the file. Returns `None` if it is damaged or has another version.
 pub(super) fn decode(b: &[u8]) -> Option<(Base, Vec<u32>)> {
     let (b, crc) = b.split_last_chunk::<4>()?;
     if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {

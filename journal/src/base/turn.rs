@@ -1,30 +1,31 @@
-//! Whose turn it is to fold: one replay at a time, the least loaded one, not at once again after a failure.
+//! Schedules compaction. It picks the least loaded replay, runs one compaction at a time, and backs off after a failure.
 //!
-//! Only saves work: that two folds at once do no harm is the log's promise (a base names the one that it was made from, as of
-//! [`crate::append::NewBase`]). So it is kept by the leader alone, in memory; after a change of leaders whoever says that it is folding is
-//! taken at its word. Pure.
+//! The schedule only saves work. The log already makes concurrent compactions safe, because each base names the base that it was made from
+//! ([`crate::append::NewBase`]). So only the leader keeps the schedule, in memory. A new leader trusts a replay that reports a running
+//! compaction. This module is pure.
 
 use redoubt_types::limits::FOLD_OFFER_EVERY;
 use redoubt_types::{BootTime, HolderId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A replay that has not been heard of for so long is not counted on.
+/// A replay that has been silent this long counts as unavailable.
 const FRESH: Duration = FOLD_OFFER_EVERY.saturating_mul(6);
-/// How long a leader listens before it gives the first turn: else the first to speak were the least loaded.
+/// How long a leader collects offers before it gives the first turn. Otherwise the first replay to report would win.
 const LISTEN: Duration = FOLD_OFFER_EVERY.saturating_mul(3);
-/// Pause after a first failure; it doubles.
+/// The pause after a first failure. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How long a differing replica is remembered that nobody feeds. It may be gone for good; if not, the next fold finds it again.
+/// How long a divergent replica is remembered while no replay feeds it. It may be gone for good. If not, the next compaction finds it
+/// again.
 const UNFED_MAX: Duration = Duration::from_secs(3600);
 /// After this many failures in a row, a replay leaves the turn to the others, whatever their load.
 const TRIES: u32 = 2;
-/// Replays that are remembered at most.
+/// The maximum number of replays that are remembered.
 const OFFERS_MAX: usize = 256;
 
-/// When a fold is due; each counts, whichever is reached first.
+/// The thresholds for compaction. It is due when either is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoldAfter {
     /// Bytes of the stream since the base.
@@ -34,7 +35,7 @@ pub struct FoldAfter {
 }
 
 impl Default for FoldAfter {
-    /// 4 GiB; or 1,024 editlogs of whatever size, which are as many files to open in a start that reads them all.
+    /// 4 GiB, or 1,024 editlogs of any size. Each editlog is a file to open in a start that reads them all.
     fn default() -> Self {
         FoldAfter {
             bytes: 4 * 1024 * 1024 * 1024,
@@ -44,37 +45,37 @@ impl Default for FoldAfter {
 }
 
 impl FoldAfter {
-    /// Whether a fold is due with so much behind the base.
+    /// Whether compaction is due, given the bytes and editlogs after the base.
     pub fn is_due(&self, bytes: u64, editlogs: u64) -> bool {
         bytes > 0 && (bytes >= self.bytes || editlogs >= self.editlogs)
     }
 }
 
-/// How a replay is.
+/// A replay's compaction state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Folding {
-    /// It could fold.
+    /// It is ready to compact.
     Idle,
-    /// It folds; how far it is.
+    /// It is compacting. The text describes its progress.
     Folding(String),
-    /// It has: the base is the journal's.
+    /// It has finished, and its base is the journal's base.
     Done,
-    /// It tried.
+    /// It failed or can't compact, for this reason.
     Failed(String),
 }
 
-/// What a replay says.
+/// A replay's periodic report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// Its name.
     pub replay: String,
     /// Its process.
     pub holder: HolderId,
-    /// Replicas that it feeds, or [`Offer::LAST_RESORT`].
+    /// The number of replicas that it feeds, or [`Offer::LAST_RESORT`].
     pub load: u32,
-    /// How it is.
+    /// Its compaction state.
     pub folding: Folding,
-    /// Live replicas that it found to differ from the journal and that others feed. Told once.
+    /// The divergent live replicas that it found and that other replays feed. Each is reported once.
     pub differing: Vec<String>,
 }
 
@@ -87,42 +88,42 @@ impl Offer {
 struct Turn {
     holder: HolderId,
     given: BootTime,
-    /// Somebody wanted it.
+    /// Whether the compaction was explicitly requested.
     wanted: bool,
 }
 
-/// The leader's book of folds.
+/// The leader's schedule of compactions.
 #[derive(Clone, Debug, Default)]
 pub struct Turns {
     offers: BTreeMap<HolderId, (Offer, BootTime)>,
     listens_since: Option<BootTime>,
     wanted: bool,
-    /// Since when a turn is waiting to be given.
+    /// The time since which a turn has been waiting for a replay.
     open_since: Option<BootTime>,
     turn: Option<Turn>,
     failures: u32,
-    /// The failures of each replay since the last new base. The key has its name, because it may die at each attempt.
+    /// The failures of each replay since the last new base. The key includes the name, because the process may die at each attempt.
     failures_of: BTreeMap<(String, HolderId), u32>,
     not_before: Option<BootTime>,
-    /// Live replicas that were found to differ by others than those that feed them, who are to hear of it; and when that was told.
+    /// The divergent live replicas whose own replays must still be notified, each with the time of its report.
     differing: BTreeMap<String, BootTime>,
-    /// Who folds or did last, and how that goes or went.
+    /// The replay of the current or last compaction, and its progress or result.
     last: (String, String),
 }
 
 impl Turns {
-    /// Somebody wants a fold, whatever the thresholds say, and now.
+    /// Requests a compaction now, regardless of thresholds and backoff.
     pub fn want(&mut self) {
         self.wanted = true;
         self.not_before = None;
     }
 
-    /// Nothing is behind the base that could be folded: what was wanted is there.
+    /// Drops the request, because the base already covers the whole stream.
     pub fn nothing_to_fold(&mut self) {
         self.wanted = false;
     }
 
-    /// Hears of a replay; returns whether it is its turn, or still is. `due`: whether the thresholds say so.
+    /// Records a replay's offer, and returns whether that replay has the turn. `due` says whether a threshold is reached.
     pub fn hear(&mut self, offer: Offer, due: bool, now: BootTime) -> bool {
         let holder = offer.holder;
         let since = *self.listens_since.get_or_insert(now);
@@ -145,7 +146,7 @@ impl Turns {
             && now.since(since) >= LISTEN
             && self.not_before.is_none_or(|at| now >= at);
         if may_begin && self.least_loaded() == Some(holder) {
-            // Whoever wants one from here on wants what is written from here on.
+            // Reset the request. A later request needs another compaction, which covers the writes from now on.
             self.turn = Some(Turn {
                 holder,
                 given: now,
@@ -156,7 +157,7 @@ impl Turns {
         self.turn.is_some_and(|turn| turn.holder == holder)
     }
 
-    /// What `offer` means for the turn that was given.
+    /// Updates the current turn from `offer`.
     fn settle(&mut self, offer: &Offer, now: BootTime) {
         if let Some(turn) = self.turn
             && turn.holder != offer.holder
@@ -229,7 +230,7 @@ impl Turns {
             .map(|(_, _, holder)| holder)
     }
 
-    /// Why nobody could fold, if none of those that were heard of can.
+    /// Returns one replay's name and reason, if all known replays report a failure.
     fn nobody_can(&self) -> Option<(&str, &str)> {
         let mut whys = self.offers.values().map(|(offer, _)| match &offer.folding {
             Folding::Failed(why) => Some((&*offer.replay, &**why)),
@@ -238,7 +239,7 @@ impl Turns {
         whys.next().flatten().filter(|_| whys.all(|why| why.is_some()))
     }
 
-    /// `idle`, `wanted`, `folding` or `failed`.
+    /// Returns `idle`, `wanted`, `folding` or `failed`.
     pub fn state(&self) -> &'static str {
         match self.turn {
             Some(_) => "folding",
@@ -248,23 +249,24 @@ impl Turns {
         }
     }
 
-    /// Who folds, or did last, and how that goes or went; or why nobody can.
+    /// Returns the replay of the current or last compaction, with its progress or result. If no replay can compact, returns the reason.
     pub fn last(&self) -> (&str, &str) {
         let last = (&*self.last.0, &*self.last.1);
         self.nobody_can().filter(|_| self.turn.is_none()).unwrap_or(last)
     }
 
-    /// Folds that failed one after the other.
+    /// The number of consecutive failed compactions.
     pub fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// Who feeds `replica` says by itself that it differs, and so has heard of it and sees to it. Not before: an answer may be lost.
+    /// Forgets `replica` once its own replay reports it as divergent, and so is handling it. Forgetting it earlier is unsafe, since a
+    /// response may be lost.
     pub fn heard_differing(&mut self, replica: &str) {
         self.differing.remove(replica);
     }
 
-    /// Replicas that were found to differ, and of which nobody who feeds them has heard.
+    /// The divergent replicas whose own replays have not confirmed the report.
     pub fn differing(&self) -> impl Iterator<Item = &String> {
         self.differing.keys()
     }
@@ -312,7 +314,7 @@ mod tests {
         let unable = |n| offer(n, 0, Folding::Failed("too old".into()));
         assert!(!turns.hear(unable(1), true, at(0)) && !turns.hear(unable(1), true, at(5)));
         assert_eq!((turns.state(), turns.last()), ("failed", ("replay-1", "too old")));
-        // Another one can, and so does.
+        // Another replay can compact, so it gets the turn.
         turns.hear(idle(2, 9), false, at(5));
         assert_eq!((turns.state(), turns.failures()), ("idle", 0));
         assert!(turns.hear(idle(2, 9), true, at(6)) && !turns.hear(unable(1), true, at(6)));

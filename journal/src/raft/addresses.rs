@@ -1,21 +1,21 @@
-//! Where the members are. Identity, not address, decides who a node is: one that listens elsewhere is the member that it was.
+//! Tracks the members' addresses. A member is known by its identity, so it stays the same member when its address changes.
 //!
-//! Say journal-2 is started again with another `--listen`. Its peers would go on calling the old address, and it would wait for them
-//! for ever. So it calls them (`Meet`), and says who it is and where it listens:
+//! Suppose journal-2 restarts with another `--listen`. Its peers would keep calling the old address, and it would wait for them for ever.
+//! So it calls them (`Meet`) with its identity and its new address:
 //!
-//! 1. Who is called calls back at the new address, and takes it only if the very process that said so answers there.
-//! 2. It calls the old address too. If another process answers there under the same identity, the data directory was copied: two nodes
-//!    that share one vote can elect two leaders (H5, H6). The caller is told so, and ends: before it ever stands for election, since an
-//!    election begins later than the first call.
-//! 3. From then on it reaches the member at the new address. Every other request names the incarnation that it is for, so a
-//!    wrong address costs time, never a vote.
-//! 4. Who listens where it always did is not asked for, and may have been copied while it was paused. A follower then hears no leader,
-//!    and calls; a leader calls every now and then.
-//! 5. The leader writes the new address into the membership, for all who were not called. The member sees that in its own log, and is
-//!    content.
+//! 1. The peer calls back at the new address, and accepts that address only if the same process answers there.
+//! 2. The peer also calls the old address. If another process answers there under the same identity, the data directory was copied. Two
+//!    nodes that share one vote can elect two leaders (H5, H6). The peer reports this, and the caller exits. The first call precedes the
+//!    first election, so the caller exits before it becomes a candidate.
+//! 3. From then on the peer uses the new address. Every other request names the node id that it is for, so a wrong address costs time but
+//!    never produces a vote.
+//! 4. A node that keeps its address may have been copied while it was paused, and no peer would call it to check. If it is a follower, it
+//!    then hears no leader and calls its peers. A leader calls them periodically.
+//! 5. The leader writes the new address into the membership, for the nodes that got no call. The member stops calling once its own log has
+//!    that entry.
 //!
-//! Members that can't find a leader ask the others in the same way where everybody is. If all of them moved at once, none is where
-//! another looks for it: `--peers` says where to begin.
+//! A member that finds no leader uses the same call to ask the others for all addresses. If all members moved at once, none can find
+//! another, so `--peers` must supply a first address.
 
 mod book;
 
@@ -37,23 +37,23 @@ use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// How often a node looks whether it is known where it listens.
+/// How often a node checks whether the membership has its current address.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long a node hears no leader before it asks the others where everybody is: longer than an election.
+/// How long a node hears no leader before it asks the others for their addresses. An election takes less.
 const LOST_AFTER: Duration = Duration::from_secs(5);
-/// How often a leader asks others whether it is the only one that has its identity.
+/// How often a leader asks the others whether another process has its identity.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// Pause between two different lines in the log about members that are not found.
+/// The minimum time between two different log messages about unreachable members.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// How many looks in a row a leader sees the same half of a change of members before it finishes that: whoever began it is gone.
+/// The number of successive checks after which a leader finishes a half-done membership change, because its initiator is gone.
 const CUT_AFTER: u32 = 10;
-/// How long a process may take that is called back.
+/// The deadline of a call back.
 const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
-/// After which time without any answer, a refused connection among them, somebody may be there and be paused.
+/// The silence after which a process may be paused at an address. A refused connection is not silence.
 const SILENT_AFTER: Duration = Duration::from_millis(900);
-/// How long a meeting may take: the other side calls two addresses before it answers.
+/// The deadline of `Meet`. The other side calls two addresses before it responds.
 const MEET_DEADLINE: Duration = RPC_DEADLINE.saturating_add(CALL_BACK_DEADLINE);
-/// Who calls, and for which process.
+/// The identity that this process presents in its calls.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) env: Env,
@@ -61,24 +61,24 @@ pub(super) struct Caller {
     pub(super) me: NodeId,
     pub(super) name: String,
     pub(super) address: String,
-    /// A random number of this process: two processes that share an identity differ in it.
+    /// A random number that distinguishes two processes with the same identity.
     pub(super) life: u64,
 }
 
-/// Who answered, and whom it knows.
+/// A response to `Meet`: the responder and the members that it knows.
 pub(super) struct Met {
     pub(super) from: v1::Member,
     life: u64,
     pub(super) members: Vec<v1::Member>,
-    /// The caller is no member, as the one who answered knows.
+    /// Whether the responder's membership lacks the caller.
     stranger: bool,
-    /// Why the caller's address is not taken.
+    /// The reason why the caller's address was refused.
     refused: Option<String>,
-    /// Another process that runs elsewhere has the caller's identity.
+    /// Whether another running process has the caller's identity.
     twin: bool,
 }
 
-/// Why a caller is not taken to be where it says.
+/// The reason why a caller's address is refused.
 struct NotThere {
     why: String,
     /// Another process has the same identity.
@@ -92,10 +92,11 @@ impl NotThere {
 }
 
 impl Caller {
-    /// Calls the node `to` at `address`, or whichever node of the cluster is there. `tells` has it know where this node listens.
+    /// Calls the node `to` at `address`. If `to` is `None`, any node of the cluster may respond. With `tells`, the call also announces this
+    /// node's address.
     ///
     /// # Errors
-    /// A sentence, when nobody of the cluster answers there.
+    /// When the wanted node does not respond there.
     pub(super) async fn call(
         &self,
         peers: &Peers,
@@ -130,7 +131,7 @@ impl Caller {
         }
     }
 
-    /// What this node answers to a call; `members` are those that it knows, where it finds them.
+    /// Builds this node's response to a call. `members` are the members that it knows, with their current addresses.
     pub(super) fn answer(&self, members: Vec<v1::Member>, stranger: bool) -> v1::RaftMeetResponse {
         v1::RaftMeetResponse {
             from: Some(v1::Member {
@@ -145,11 +146,11 @@ impl Caller {
         }
     }
 
-    /// Whether the process that says it is the member `who`, so far known to be at `before`, is to be called where it says. Returns whether
-    /// somebody may still be at `before`, and only not answer.
+    /// Verifies the new address of member `who`, whose known address is `before`. Returns whether `before` was silent, so that a paused
+    /// process may still be there.
     ///
     /// # Errors
-    /// Why not.
+    /// When the new address is unreachable, or another process has the same identity.
     async fn verify(
         &self,
         peers: &Peers,
@@ -188,20 +189,20 @@ impl Caller {
     }
 }
 
-/// What a node has seen while it looked around.
+/// The state that a node keeps between its periodic address checks.
 struct Looks {
-    /// When it began.
+    /// When the checks began.
     since: BootTime,
-    /// When it last asked, as the leader, whether it is the only one with its identity.
+    /// When the node, as leader, last asked whether another process has its identity.
     asked: Option<BootTime>,
-    /// How many times in a row it saw the same half of a change of members.
+    /// The number of successive checks that saw a half-done membership change.
     cut: u32,
-    /// What the log was told last, and when.
+    /// The last logged message, and its time.
     told: Option<(String, BootTime)>,
 }
 
 impl Looks {
-    /// Tells the log: once per text, and not each time that a timeout takes the place of a refused connection.
+    /// Logs `text` unless it repeats the last message. The rate is limited, since timeouts and refused connections may alternate.
     fn tell(&mut self, text: String, now: BootTime) {
         let is_news = |(told, at): &(String, BootTime)| *told != text && now.since(*at) >= TELL_EVERY;
         if self.told.as_ref().is_none_or(is_news) {
@@ -212,7 +213,7 @@ impl Looks {
 }
 
 impl Node {
-    /// This node, as one that calls others; `None` before bootstrap.
+    /// Returns this node's identity for calls, or `None` before bootstrap.
     pub(super) fn caller(&self) -> Option<Caller> {
         let identity = self.identity();
         Some(Caller {
@@ -225,12 +226,12 @@ impl Node {
         })
     }
 
-    /// Where a member is reached by now.
+    /// Returns a member's current address.
     pub(super) fn address_of(&self, id: u64, peer: &Peer) -> String {
         self.addresses.book().of(id, &peer.address)
     }
 
-    /// Sees to it that the members find each other, for as long as the node lives.
+    /// Keeps the members' addresses up to date for as long as the node lives.
     pub(super) async fn keep_acquainted(node: Weak<Node>) {
         let mut looks = None;
         while let Some(node) = node.upgrade() {
@@ -241,7 +242,7 @@ impl Node {
                 told: None,
             });
             node.look_around(looks).await;
-            // A copied directory has to be told before its node could stand for election.
+            // Check often at first: a node with a copied directory must find out before it can stand for election.
             let pause = if node.raft().is_ok() {
                 LOOK_EVERY
             } else {
@@ -269,7 +270,7 @@ impl Node {
         };
         let membership = stored.membership();
         let now = self.env().now();
-        // openraft names the leader that was voted for last, whether it still reaches this node or not.
+        // openraft names the last leader that it voted for, even if that leader no longer reaches this node.
         let heard = {
             let mut book = self.addresses.book();
             book.follow(membership);
@@ -305,7 +306,7 @@ impl Node {
         }
     }
 
-    /// As the leader: writes down where members are by now, and finishes what was cut between its two steps.
+    /// Writes changed addresses into the membership, and finishes an interrupted membership change. Only the leader calls this.
     async fn lead_members(
         &self,
         raft: &Raft,
@@ -332,7 +333,7 @@ impl Node {
         if !committed || moved.is_empty() {
             return Ok(());
         }
-        // What others told may be old: written is only where somebody answers.
+        // An address learned from others may be outdated, so write it only if the member responds there.
         let caller = self.caller().ok_or("this node belongs to no cluster")?;
         let me = caller.me.get();
         let caller = &caller;
@@ -363,8 +364,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether another member finds this node where it says that it listens. A leader is no better judge of that than others: an address that
-    /// only it can reach would have it lost to them from the next leader on.
+    /// Whether another member can reach this node at its announced address. A leader can't check that alone. If only it could reach the
+    /// address, the cluster would lose this node at the next leader change.
     async fn is_found(&self, caller: &Caller) -> bool {
         let others = self.members().into_iter().filter(|(id, _)| *id != caller.me);
         let called = others.map(|(id, peer)| async move {
@@ -379,14 +380,14 @@ impl Node {
         found.is_empty() || found.contains(&true)
     }
 
-    /// Ends this process if another one that runs elsewhere has its identity.
+    /// Ends this process if another running process has its identity.
     fn end_if_twin(&self, met: &Met) {
         if let Some(refused) = met.refused.as_ref().filter(|_| met.twin) {
             self.must_end(refused.clone());
         }
     }
 
-    /// Changes the membership, if it still is `seen`. `retain`: voters that go stay as learners.
+    /// Changes the membership if it still equals `seen`. With `retain`, removed voters stay as learners.
     pub(super) async fn write_members(
         &self,
         raft: &Raft,
@@ -407,7 +408,7 @@ impl Node {
             .map_err(|e| ProposeError::NotReady(e.to_string()))
     }
 
-    /// Calls all other members, and what `--peers` names, to be known where it listens, and to hear where they are.
+    /// Announces this node's address to all other members and to `--peers`, and learns their addresses.
     async fn call_all(&self, caller: &Caller, moved: bool, looks: &mut Looks) {
         let members = self.members().into_iter().filter(|(id, _)| *id != caller.me);
         let members = members.map(|(id, peer)| (Some(id.get()), peer.name, peer.address));
@@ -416,7 +417,7 @@ impl Node {
         let called = members.chain(named).map(|(id, name, address)| async move {
             let met = caller.call(self.peers(), id, &address, true).await;
             if let Ok(met) = &met {
-                // At once: others may take long to answer, and an election is near.
+                // Exit at once: the other responses may take long, and an election is near.
                 self.end_if_twin(met);
             }
             (name, address, met)
@@ -460,7 +461,7 @@ impl Node {
         }
     }
 
-    /// Whether that member leads, as another process than `life`, and reached this node lately.
+    /// Whether member `id` is the leader and has reached this node recently, from a process other than `life`.
     fn is_led_by(&self, id: u64, life: u64) -> bool {
         let Ok(raft) = self.raft() else { return false };
         let leader = raft.metrics().borrow_watched().current_leader;
@@ -468,7 +469,7 @@ impl Node {
         leader == Some(id) && book.is_led_since(now) && book.led.is_some_and(|(_, led)| led != life)
     }
 
-    /// A node of the cluster calls: hears where it listens, and tells who the members are.
+    /// Handles `Meet`: verifies and records the caller's address, and returns the members.
     ///
     /// # Errors
     /// When the call is not for this node.
@@ -481,7 +482,7 @@ impl Node {
                 "{} is of cluster {cluster}, not of {}",
                 caller.name, envelope.cluster_id
             );
-            // The caller has it as a member: so it was, perhaps, until it was made a new cluster (`survivor.rs`).
+            // The caller lists this node as a member. It may have been one, until it was recovered as a new cluster (`survivor.rs`).
             if envelope.to_node == caller.me.get() {
                 why += ". If that one was given up (redoubt recover), none of its nodes may run on its old directory";
             }
@@ -505,7 +506,7 @@ impl Node {
                 .verify(self.peers(), &who, request.life, &peer.address)
                 .await
             {
-                // It may be paused: a copy of it would be believed. Who really moved calls again.
+                // The leader may only be paused, and the caller may be a copy of it. A node that really moved will call again.
                 Ok(true) if self.is_led_by(id.get(), request.life) => {
                     let (name, at) = (&peer.name, &peer.address);
                     answer.refused = Some(format!("{name} led from {at} a moment ago"));

@@ -1,11 +1,11 @@
-//! Stepping aside: when a node leaves the cluster for as long as it takes to repair what rotted on its disk.
+//! Takes a node out of service while it repairs corruption on its disk.
 //!
-//! Repair works on a directory that nobody writes to, so a node that meets rot while it runs ends in order, as at a stop, is
-//! repaired as at a start, and comes back. It does so only while the others make a quorum without it: until then it goes
-//! on as it is, and whoever asks for what rotted is told so. One that leads hands that over first.
+//! Repair needs a directory that nothing writes to. So a running node that finds corruption shuts down cleanly, repairs itself as at a
+//! start, and rejoins. It does so only while the others form a quorum without it. Until then it keeps running, and reads of the corrupt
+//! data return an error. A leader hands over its leadership first.
 //!
-//! Two nodes may find rot at the same time. Each waits a random moment and then asks the others; one that is being repaired
-//! does not answer. Should both go all the same, the quorum is back once they are repaired, which needs no leader.
+//! Two nodes may find corruption at the same time. Each waits a random time and then asks the others, and a node under repair does not
+//! respond. If both leave anyway, the quorum returns once they are repaired, which needs no leader.
 
 use super::node::Node;
 use super::types::{Peer, carried};
@@ -16,20 +16,20 @@ use redoubt_types::limits::RPC_DEADLINE;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Pause between two questions to the others.
+/// The pause between two checks of the other nodes.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Every how many questions a log line says why the node is still there.
+/// The node logs why it is still running once per this many checks.
 const TELL_EVERY: u32 = 60;
-/// How long a leader waits for another one.
+/// How long a leader waits for its successor.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Waits until damage was found on this node's disk, and until the others can do without the node.
+    /// Waits until damage is found on this node's disk and the others form a quorum without it.
     pub async fn must_step_aside(&self) -> Rot {
         let mut found = self.rot();
         let rot = match found.wait_for(Option::is_some).await {
             Ok(rot) => rot.clone(),
-            // The storage is gone, which others tell.
+            // The storage has closed, which is reported elsewhere.
             Err(_) => None,
         };
         let Some(rot) = rot else {
@@ -54,7 +54,7 @@ impl Node {
         rot
     }
 
-    /// Whether the other voters make a quorum, and answer.
+    /// Checks that the other voters that respond form a quorum.
     async fn is_dispensable(&self) -> Result<(), String> {
         let raft = self.raft().map_err(|e| e.to_string())?;
         let membership = raft.metrics().borrow_watched().membership_config.clone();
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Has another node lead, if this one does and another can. Gives up after a while: an election does the rest.
+    /// Transfers the leadership, if this node leads and another voter can. It gives up after a while, and leaves the rest to an election.
     pub(crate) async fn hand_over(&self) {
         let is_well = |id| self.conditions.board().is_well(id, self.env().now());
         if let Some(to) = self
@@ -99,7 +99,7 @@ impl Node {
         }
     }
 
-    /// Has the node `to` lead, if it can.
+    /// Tries to transfer the leadership to node `to`.
     pub(crate) async fn hand_over_to(&self, to: u64) {
         let Ok(raft) = self.raft() else { return };
         tracing::info!(to, "hands the leadership over");
@@ -121,7 +121,7 @@ impl Node {
         }
     }
 
-    /// The voter, other than this node, that is `suitable` and has most of the log; `None` when this node does not lead.
+    /// Returns the `suitable` other voter that has the longest log, or `None` if this node does not lead.
     pub(super) fn most_advanced_follower(&self, suitable: impl Fn(u64) -> bool) -> Option<u64> {
         let raft = self.raft().ok()?;
         let metrics = raft.metrics();

@@ -1,4 +1,4 @@
-//! Bases, as the log sees them: whether one stands where it says in this node's own log, and when one is committed.
+//! Checks a base against this node's log, and commits it as the journal's base.
 
 use super::config::ProposeError;
 use super::network::{envelope, said};
@@ -16,13 +16,13 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Base, Chain, Db, NodeId, Offset};
 use std::collections::BTreeSet;
 
-/// Why a base is not vouched for.
+/// The reason why this node can't vouch for a base.
 #[derive(Debug, thiserror::Error)]
 pub enum BaseDoubt {
-    /// The RDB is not here.
+    /// This node doesn't hold the RDB.
     #[error("this node does not hold it")]
     NotHeld,
-    /// This node has not come so far yet.
+    /// This node's tail has not reached the base's offset.
     #[error("this node's tail is {tail}")]
     NotThere {
         /// Its tail.
@@ -34,7 +34,7 @@ pub enum BaseDoubt {
         /// Where it begins.
         beginning: Offset,
     },
-    /// What it says of the stream is not so.
+    /// The manifest contradicts the stream.
     #[error("{0}")]
     Lies(String),
     /// The log can't be read there.
@@ -42,12 +42,12 @@ pub enum BaseDoubt {
     Unreadable(#[from] ReadError),
 }
 
-/// What makes a base the journal's.
+/// A command that makes a base the journal's base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BaseCommand {
-    /// In the place of another one, or as the first of a journal that began with nothing.
+    /// The base replaces the current one, or is the first base of a journal that began empty.
     New(NewBase),
-    /// As what the journal begins with.
+    /// The journal begins with the base.
     Adopt(Adopt),
 }
 
@@ -69,12 +69,12 @@ impl From<BaseCommand> for Command {
     }
 }
 
-/// The stream at an offset between two groups.
+/// The stream's state at an offset between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standpoint {
-    /// Chain before it.
+    /// The chain at the offset.
     pub chain: Chain,
-    /// Groups before it.
+    /// The number of transactions before the offset.
     pub groups: u64,
     /// The database selected there.
     pub db: Db,
@@ -88,7 +88,7 @@ impl Node {
 
     /// Where this node's log begins, and the chain there.
     pub fn begins_at(&self) -> (Offset, Chain) {
-        // Taken first: a journal that holds something is never adopted, so what is trimmed lies behind where it began.
+        // Read this first. Only an empty journal is adopted, so any trimming point lies after the journal's first offset.
         let began = self.state().admission.begins();
         let trimmed = self.machine.beginning();
         trimmed
@@ -97,10 +97,10 @@ impl Node {
             .unwrap_or(began)
     }
 
-    /// What this node's own log says of the stream at `at`.
+    /// Returns the stream's state at `at`, according to this node's log.
     ///
     /// # Errors
-    /// When it does not reach there, or `at` lies inside a group.
+    /// When the log does not cover `at` or can't be read, or `at` lies inside a transaction.
     pub async fn standpoint(&self, at: Offset) -> Result<Standpoint, BaseDoubt> {
         let (position, beginning) = {
             let state = self.state();
@@ -136,7 +136,7 @@ impl Node {
             .since(entry.start)
             .and_then(|n| entry.payload.get(..n as usize));
         let before = before.ok_or_else(|| lies("this node's index has another entry"))?;
-        // Groups that ended before this entry; of one that begins inside a group, the first to end is counted by it.
+        // The transactions that ended before this entry. If the entry begins inside a transaction, that one has not ended yet.
         let ended = index.first_txid.get() - 1;
         if before.is_empty() && index.at_group_start {
             return Ok(Standpoint {
@@ -161,10 +161,10 @@ impl Node {
         })
     }
 
-    /// Whether this node holds `base`, and its own log says of the stream there what the base says (H19).
+    /// Checks that this node holds `base`, and that its own log has the base's chain, txid and database at that offset (H19).
     ///
     /// # Errors
-    /// Why it can't vouch for it.
+    /// When the base is not held, or the log doesn't confirm it.
     pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseDoubt> {
         if !self.bases().holds(base) {
             return Err(BaseDoubt::NotHeld);
@@ -187,16 +187,16 @@ impl Node {
         Ok(())
     }
 
-    /// As [`Node::vouch_for`], of a base that the journal is to begin with: no log has anything to say of what was before it.
+    /// Like [`Node::vouch_for`], for the base of an adoption. No log covers the history before such a base.
     ///
     /// # Errors
-    /// When this node does not hold it.
+    /// When this node does not hold the base.
     pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseDoubt> {
         self.bases().holds(base).then_some(()).ok_or(BaseDoubt::NotHeld)
     }
 
-    /// The bases held here up to the journal's own, oldest first, that this node's log bears out. One that came to nothing (two folds
-    /// at once; what lied and was refused) may lie among those that were the journal's, and nothing tells them apart but the log.
+    /// Returns the held bases that this node's log confirms, oldest first, up to the journal's current base. The node may also hold a base
+    /// that never became current, because it lost a race or was refused as wrong. Only the log can show which bases are valid.
     pub async fn bases_vouched_for(&self) -> Vec<Base> {
         let judged = self.judge_bases().await.into_iter();
         judged
@@ -204,7 +204,7 @@ impl Node {
             .collect()
     }
 
-    /// The bases held here that are not newer than the journal's, oldest first, and whether the log vouches for them.
+    /// Returns the held bases that are not newer than the journal's, oldest first, each with the result of its check against the log.
     pub(super) async fn judge_bases(&self) -> Vec<(Base, Result<(), BaseDoubt>)> {
         let last = self.state().admission.base().map(|base| base.at());
         let held = self.bases().held().borrow().clone();
@@ -218,13 +218,13 @@ impl Node {
         judged
     }
 
-    /// Makes a base the journal's, if a majority of the voters vouches for it.
+    /// Makes a base the journal's base, if a majority of the voters vouch for it.
     ///
-    /// Asked before the entry is proposed: from when it is applied, a node that holds the base may trim what it covers, and whoever
-    /// lags needs it from somebody. `h19_…` dies without the question.
+    /// The voters are asked before the entry is proposed. Once it is applied, a node that holds the base may trim its log, and a lagging
+    /// node must be able to fetch the base. The test `h19_…` fails without this check.
     ///
     /// # Errors
-    /// `Ok(Err(_))` says why the base is not vouched for; `Err(_)` as for [`Node::propose_if`].
+    /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` is as for [`Node::propose_if`].
     pub async fn commit_base(&self, command: BaseCommand) -> Result<Result<Verdict, String>, ProposeError> {
         let base = command.base().clone();
         let adopts = matches!(command, BaseCommand::Adopt(_));
@@ -295,7 +295,7 @@ impl Node {
         }
     }
 
-    /// How much of the journal lies behind its base: bytes of the stream, and editlogs of this node.
+    /// Returns the size of the stream after the base, in bytes and in editlogs of this node's size.
     pub fn since_base(&self) -> (u64, u64) {
         let (at, tail) = {
             let state = self.state();
@@ -309,14 +309,14 @@ impl Node {
         )
     }
 
-    /// Hears of a replay that could fold, or does; returns whether it is its turn.
+    /// Records a replay's offer to compact, and returns whether that replay has the turn.
     ///
     /// # Errors
     /// When this node does not lead.
     pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
         self.leading()?;
         let (bytes, editlogs) = self.since_base();
-        // Leases that are renewed fill editlogs, too, and are no part of the stream.
+        // Lease renewals also fill editlogs, although they are not part of the stream.
         let gains = editlogs > 0 || self.storage.starts().len() > 2;
         let due = self.config().fold_after.is_due(bytes, editlogs) || (gains && self.folds_for_room(bytes));
         let mut turns = self.turns();
@@ -326,7 +326,7 @@ impl Node {
         Ok(turns.hear(offer, due, self.env().now()))
     }
 
-    /// Wants a fold now. `false` when there is nothing to fold.
+    /// Requests a compaction now. Returns `false` if there is nothing to compact.
     ///
     /// # Errors
     /// When this node does not lead.

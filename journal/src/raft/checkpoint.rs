@@ -1,13 +1,15 @@
-//! Checkpoints: what the log has made of the journal up to one of its entries, so that neither a start nor a reader of an
-//! old offset has to replay the log from its beginning.
+//! A checkpoint saves the journal's state after one log entry. A start, or a read of an old offset, then need not replay the whole log.
 //!
-//! They lie in the metadata, which may lose, garble or mix up everything, and consensus must not rest on it. So a checkpoint
-//! is believed only for the very log that made it: the log holds, at its index, the entry of its term. Two logs that agree
-//! in term and index of an entry agree in all before it (Raft's log matching), so what was made of them is the same. At a
-//! start it must besides not lie beyond what the log itself says is committed: an entry is never taken for committed
-//! because the metadata says so (H8). `h08_a_checkpoint_of_another_log_is_not_believed` dies without the first,
-//! `h08_a_checkpoint_beyond_what_is_committed_is_not_believed` without the second. A checkpoint that is not believed costs
-//! a replay from an older one, in the end from the beginning.
+//! Checkpoints are stored in the metadata, which may lose, corrupt or mix up anything. Consensus must not depend on it, so a checkpoint is
+//! used only under two conditions:
+//!
+//! 1. The log has an entry of the checkpoint's term at the checkpoint's index. Two logs that agree in one entry's term and index agree in
+//!    all earlier entries (Raft's log matching), so they produce the same state. The test is
+//!    `h08_a_checkpoint_of_another_log_is_not_believed`.
+//! 2. At a start, the checkpoint does not lie beyond the commit that the log itself records. The metadata never makes an entry count as
+//!    committed (H8). The test is `h08_a_checkpoint_beyond_what_is_committed_is_not_believed`.
+//!
+//! If a checkpoint is rejected, the node replays from an older one, or from the beginning.
 
 use super::types::{
     LogId, StoredMembership, log_id_from_wire, log_id_to_disk, log_id_to_wire, membership_from_wire,
@@ -25,15 +27,14 @@ use std::time::Duration;
 
 /// The first byte of a checkpoint.
 const VERSION: u8 = 1;
-/// The first byte of one that has a catalog. An earlier version must refuse it rather than forget the named journals.
+/// The first byte of a checkpoint with a catalog. An earlier version must refuse it rather than forget the named journals.
 const VERSION_WITH_CATALOG: u8 = 2;
-/// `checkpoint/INDEX` has the checkpoint behind entry INDEX.
+/// The key `checkpoint/INDEX` holds the checkpoint after entry INDEX.
 const BY_INDEX: &str = "checkpoint/";
-/// `checkpoint-at/TAIL/INDEX` says that the checkpoint behind entry INDEX was made where the tail was TAIL.
+/// The key `checkpoint-at/TAIL/INDEX` records that the tail was TAIL at the checkpoint after entry INDEX.
 const BY_TAIL: &str = "checkpoint-at/";
 
-/// How much of the log lies between two checkpoints. Both count, whichever is reached first; the checkpoint is made at the
-/// next place between two groups.
+/// The distance between two checkpoints. Once either limit is reached, a checkpoint is made at the next transaction boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointEvery {
     /// Entries of the log.
@@ -43,7 +44,7 @@ pub struct CheckpointEvery {
 }
 
 impl Default for CheckpointEvery {
-    /// Half a minute of small entries, a fraction of a second of large ones: about 100 ms of replay.
+    /// About 100 ms of replay. That is half a minute of small entries, or a fraction of a second of large ones.
     fn default() -> Self {
         CheckpointEvery {
             entries: 32 * 1024,
@@ -52,7 +53,7 @@ impl Default for CheckpointEvery {
     }
 }
 
-/// The state behind one entry of the log.
+/// The state after one entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Checkpoint {
     pub(super) applied: LogId,
@@ -82,14 +83,14 @@ fn index_of(key: &[u8]) -> Option<u64> {
 }
 
 impl Checkpoint {
-    /// Keeps it in the metadata of `storage`.
+    /// Saves the checkpoint in the metadata of `storage`.
     pub(super) fn keep(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.keep(key(index), self.encode());
         storage.keep(key_at(self.standing.tail, index), Vec::new());
     }
 
-    /// The newest one to start from, `committed` being what the log itself says is committed.
+    /// Returns the newest checkpoint that a start may use. `committed` is the commit that the log itself records.
     pub(super) fn newest(storage: &Storage, committed: Option<LogId>, cluster: ClusterId) -> Option<Self> {
         let most = if planted::on("h08_checkpoint_beyond_committed") {
             u64::MAX
@@ -99,7 +100,7 @@ impl Checkpoint {
         Self::at_or_before(storage, most, cluster)
     }
 
-    /// The newest one that lies before what `seek` wants.
+    /// Returns the newest checkpoint before `seek`.
     pub(super) fn before(storage: &Storage, seek: Seek, cluster: ClusterId) -> Option<Self> {
         let most = match seek {
             Seek::Log(index) => index.checked_sub(1)?,
@@ -109,7 +110,7 @@ impl Checkpoint {
             }
         };
         let found = Self::at_or_before(storage, most, cluster)?;
-        // The second key is the metadata's word too.
+        // The key by tail comes from the metadata too, so verify it.
         let lies_before = match seek {
             Seek::Log(_) => true,
             Seek::Offset(offset) => found.standing.tail <= offset,
@@ -117,21 +118,21 @@ impl Checkpoint {
         lies_before.then_some(found)
     }
 
-    /// Forgets this one and all before it, once the log begins behind it.
+    /// Removes this checkpoint and all earlier ones, once the log begins after it.
     pub(super) fn forget_up_to(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.forget_between(key(0), key(index));
         storage.forget_between(key_at(Offset::ZERO, 0), key_at(self.standing.tail, index));
     }
 
-    /// The newest one in `metadata`, of whichever cluster: good enough to tell whom to ask, and for nothing else.
+    /// Returns the newest checkpoint in `metadata`, of any cluster and unverified. Use it only to find peers to ask.
     pub(super) fn last_in(metadata: &dyn Metadata) -> Option<Self> {
         let (_, value) = metadata.last_between(&key(0), &key(u64::MAX)).ok()??;
         Self::decode(&value)
     }
 
     fn at_or_before(storage: &Storage, mut most: u64, cluster: ClusterId) -> Option<Self> {
-        // What is older is not of any log that is here; where it was trimmed, the beginning says more.
+        // Older checkpoints refer to trimmed entries. At the trimming point itself, the log's beginning is the better source.
         let least = storage.trimmed().map_or(0, |id| id.index + 1);
         loop {
             let (key, value) = storage.kept(&key(least), &key(most))?;
@@ -148,7 +149,7 @@ impl Checkpoint {
         }
     }
 
-    /// Whether it was made of the log that `storage` holds.
+    /// Whether the checkpoint was made from the log in `storage`.
     fn is_of(&self, storage: &Storage, index: u64, cluster: ClusterId) -> bool {
         let in_log = storage.log_id_at(index) == Some(log_id_to_disk(&self.applied))
             || planted::on("h08_checkpoint_of_any_log");
@@ -197,7 +198,7 @@ impl Checkpoint {
         bytes
     }
 
-    /// Reads it; `None` when the bytes are damaged, or of another version.
+    /// Decodes a checkpoint. Returns `None` if the bytes are damaged or have another version.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (bytes, crc) = bytes.split_last_chunk::<4>()?;
         if crc32fast::hash(bytes) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
@@ -258,7 +259,7 @@ impl Checkpoint {
     }
 }
 
-/// An event to the wire.
+/// Converts an event to its protobuf message.
 pub(crate) fn event_to(event: &Event) -> v1::JournalEvent {
     use v1::journal_event::{Acquired, Serves, What};
     let what = match &event.what {
@@ -293,7 +294,7 @@ pub(crate) fn event_to(event: &Event) -> v1::JournalEvent {
     }
 }
 
-/// An event from the wire; `None` for one that only a later version knows.
+/// Converts a protobuf message to an event. Returns `None` for a kind that only a later version knows.
 fn event_from(event: v1::JournalEvent) -> Option<Event> {
     use v1::journal_event::What;
     let what = match event.what? {
@@ -320,11 +321,11 @@ fn event_from(event: v1::JournalEvent) -> Option<Event> {
     })
 }
 
-/// Bytes of records that are read at once to see how the log began.
+/// The size of one read in the search for the log's genesis.
 const FIRST_BYTES: u64 = 4096;
 
-/// The cluster that the log began as, by the state that it begins behind, or else by its first entry. The checkpoints of a log are this
-/// cluster's, also once it is another one's (`survivor.rs`).
+/// Returns the cluster id with which the log began, from the state at its beginning or else from its genesis. The log's checkpoints keep
+/// this id, even after a recovery has given the cluster a new one (`survivor.rs`).
 pub(super) async fn began_as(beginning: Option<&Checkpoint>, storage: &Storage) -> Option<ClusterId> {
     if let Some(beginning) = beginning {
         return Some(beginning.standing.cluster);
@@ -338,20 +339,20 @@ pub(super) async fn began_as(beginning: Option<&Checkpoint>, storage: &Storage) 
             Ok(Command::Genesis(genesis)) => Some(genesis.cluster),
             _ => None,
         });
-        // Two leaders in a row may both have written one: the first counts.
+        // Two successive leaders may both have written a genesis. The first one wins.
         if let Some(cluster) = began.take(1).next() {
             return Some(cluster);
         }
     }
 }
 
-/// The state that a log begins behind, from its bytes, and the place of the first record; `None` when they are no state.
+/// Decodes the state at a log's beginning, and returns it with the index of the first record. Returns `None` if the bytes are invalid.
 pub(crate) fn admission_at(beginning: &[u8]) -> Option<(Admission, u64)> {
     let checkpoint = Checkpoint::decode(beginning)?;
     Some((checkpoint.standing.into(), checkpoint.applied.index + 1))
 }
 
-/// For `cargo fuzz`: bytes as a checkpoint.
+/// Decodes `bytes` as a checkpoint, for `cargo fuzz`.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz(bytes: &[u8]) {
     if let Some(checkpoint) = Checkpoint::decode(bytes) {

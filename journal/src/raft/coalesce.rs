@@ -1,11 +1,11 @@
-//! Fewer requests to followers: a commit on its own waits a moment for the entries that follow it.
+//! Reduces the requests to followers. A request that only announces a commit waits briefly for the next entries.
 //!
-//! Whenever the committed index moves, openraft sends each follower a request without entries, to say so. Under
-//! load the next entries come a moment later and say it again. A request without entries is therefore held
-//! for up to [`COMMIT_HOLD`]; whatever comes meanwhile supersedes it: same log before it, and a commit that
-//! is not lower. openraft takes an acknowledgement as one of every earlier request that it covers, so
-//! an unsent one is missed by nobody. Followers learn of an idle journal's last commit that much later, and
-//! nobody waits for that but their readers.
+//! Whenever the commit index moves, openraft sends each follower a request without entries. Under load, the next entries follow a moment
+//! later and announce the commit again. So a request without entries is held for up to [`COMMIT_HOLD`]. Any request that arrives meanwhile
+//! replaces it, since it has the same preceding log and at least the same commit. openraft applies an acknowledgement to all earlier
+//! requests that it covers, so it never misses the dropped request.
+//!
+//! Followers learn of an idle journal's last commit that much later, which delays only their readers.
 
 use super::types::TypeConfig;
 use futures_util::future::{Either, select};
@@ -15,8 +15,8 @@ use redoubt_env::Env;
 use std::pin::pin;
 use std::time::Duration;
 
-/// How long a request without entries is held at most. Longer than a client's turn-around under load,
-/// much shorter than a heartbeat.
+/// The longest time that a request without entries is held. It is longer than a client's turnaround under load, and much shorter than a
+/// heartbeat.
 const COMMIT_HOLD: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -27,8 +27,8 @@ struct State<S> {
     held: Option<Request>,
 }
 
-/// `input` without the requests that later ones supersede. Neither it nor `input` is polled in vain: both may be asked again
-/// after their end.
+/// Returns `input` without the requests that later ones replace. The result may be polled after its end, and never polls `input` after that
+/// has ended.
 pub(super) fn coalesced<S>(env: Env, input: S) -> impl Stream<Item = Request> + Send
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
@@ -61,7 +61,7 @@ impl<S: Stream<Item = Request> + Unpin> State<S> {
                 }
             };
             match next {
-                // What is held goes out even if nothing follows: it may be all that the leader asks.
+                // Send the held request even if nothing follows: it may be the leader's only request.
                 None => return self.held.take(),
                 Some(request) if request.entries.is_empty() => self.held = Some(request),
                 Some(request) => {
@@ -118,7 +118,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_may_be_asked_for_again() {
-        // Panics when it is polled behind its end, as openraft's own stream does.
+        // This stream panics if it is polled after its end, as openraft's own stream does.
         let input = Box::pin(unfold(
             Some(request(5, 0)),
             |r| async move { r.map(|r| (r, None)) },

@@ -1,9 +1,11 @@
-//! How able each node's disk is, and what follows: whether data is admitted, and who should lead (H4).
+//! Tracks the condition of each node's disk, which decides whether data is admitted and which node should lead (H4).
 //!
-//! A node tells its own condition with every answer to the leader. The leader admits data only while a majority, itself
-//! counted, has room for it: what is admitted then has room to be committed, and the reserve of those that have none is left for
-//! elections, leases and the like. Those end too when a majority is full, days later. What is left then is for the next base: its entry
-//! alone gives the disks room, and a full node takes it, with what is missing before, as long as it can be written at all.
+//! A node reports its condition in every response to the leader. The leader admits data only while a majority, itself counted, has space
+//! for it. So admitted data can always be committed, and a node that is low on space keeps its reserve for control entries such as
+//! elections and leases.
+//!
+//! Control entries stop too when a majority is full, days later. The remaining space is for the entry of the next base, since only that
+//! entry frees space. A full node accepts it, and any earlier entries that it lacks, as long as it can write at all.
 
 use super::outlook::Outlook;
 use super::types::carried;
@@ -15,24 +17,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A node that has not answered for so long is not counted on.
+/// A node that has been silent this long counts as unavailable.
 const FRESH: Duration = HEARTBEAT_INTERVAL.saturating_mul(10);
 
-/// What a node's disk allows.
+/// The condition of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// All that it should.
+    /// The disk is healthy.
     Well,
-    /// It is slow: the node should not lead.
+    /// The disk is slow, so the node should not lead.
     Slow,
-    /// It has no room for data: the node should not lead.
+    /// The disk has no space for data, so the node should not lead.
     Low,
-    /// It has no room at all: the node takes no entries.
+    /// The disk has no space at all, so the node accepts no entries.
     Full,
 }
 
 impl Condition {
-    /// That of a storage by now.
+    /// Returns the current condition of `storage`.
     pub(super) fn of(storage: &Storage) -> Condition {
         match *storage.room().borrow() {
             Room::None => Condition::Full,
@@ -42,7 +44,7 @@ impl Condition {
         }
     }
 
-    /// In a word.
+    /// The condition's name.
     pub fn name(self) -> &'static str {
         match self {
             Condition::Well => "well",
@@ -65,7 +67,7 @@ impl Condition {
         }
     }
 
-    /// What this version does not know is no condition to rely on.
+    /// Converts from protobuf. An unknown value counts as `Full`, to be safe.
     pub(super) fn from_wire(wire: i32) -> Condition {
         match v1::RaftCondition::try_from(wire) {
             Ok(v1::RaftCondition::Well) => Condition::Well,
@@ -76,7 +78,7 @@ impl Condition {
     }
 }
 
-/// What followers told of themselves.
+/// The conditions that followers have reported.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Conditions(Arc<Mutex<Board>>);
 
@@ -86,18 +88,18 @@ impl Conditions {
     }
 }
 
-/// The newest word of each follower. Pure.
+/// The latest report of each follower. It is pure.
 #[derive(Debug, Default)]
 pub(super) struct Board {
     heard: BTreeMap<u64, (Condition, BootTime)>,
     /// The term that this node leads in, and since when.
     leads: Option<(u64, BootTime)>,
-    /// What this node's own disk will have room for.
+    /// The forecast of the space on this node's disk.
     pub(super) outlook: Outlook,
 }
 
 impl Board {
-    /// A follower answered.
+    /// Records a follower's response.
     pub(super) fn note(&mut self, node: u64, condition: Condition, now: BootTime) {
         self.heard.insert(node, (condition, now));
     }
@@ -107,8 +109,8 @@ impl Board {
         self.heard.get(&node).map(|(_, at)| now.since(*at))
     }
 
-    /// Whether data may be admitted by `me`, which leads in `term`: a majority of each of `configs` has room for it. Who was not
-    /// heard of yet is taken to have, until there was time to hear of it.
+    /// Whether `me`, the leader of `term`, may admit data. A majority of each of `configs` must have space. Early in a term, a follower
+    /// without a recent report is assumed to have space.
     pub(super) fn has_room(
         &mut self,
         (me, mine): (u64, Condition),
@@ -131,7 +133,8 @@ impl Board {
         })
     }
 
-    /// Whether a majority takes elections, leases and the like, as far as they have said. Otherwise what room is left is for the next base.
+    /// Whether a majority accepts control entries such as leases, according to the latest reports. If not, the remaining space is for the
+    /// next base.
     pub(super) fn takes_control(&self, (me, mine): (u64, Condition), configs: &[BTreeSet<u64>]) -> bool {
         carried(configs, |id| {
             let said = self.heard.get(&id).map(|(condition, _)| *condition);
@@ -140,13 +143,13 @@ impl Board {
         })
     }
 
-    /// Whether a follower said lately that it has no room for data.
+    /// Whether any follower has recently reported that it has no space for data.
     pub(super) fn is_any_low(&self, now: BootTime) -> bool {
         let mut heard = self.heard.values();
         heard.any(|(condition, at)| !condition.has_room() && now.since(*at) < FRESH)
     }
 
-    /// Whether the follower is in full possession of its powers, as of lately.
+    /// Whether the follower has recently reported a healthy disk.
     pub(super) fn is_well(&self, node: u64, now: BootTime) -> bool {
         self.heard
             .get(&node)

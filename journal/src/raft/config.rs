@@ -1,4 +1,4 @@
-//! What a node is told, and what can go wrong.
+//! A node's configuration and its errors.
 
 use super::checkpoint::CheckpointEvery;
 use crate::base::{FoldAfter, Retention};
@@ -17,63 +17,62 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Log entries in one AppendEntries at most; bytes are bounded by what the log reader returns.
+/// The maximum number of log entries in one AppendEntries. The log reader limits the bytes.
 const RAFT_BATCH_ENTRIES_MAX: u64 = 512;
 
-// A batch that the log reader bounds, with its envelope, must be one that a peer decodes.
+// A peer must be able to decode the log reader's largest batch, including its envelope.
 const _: () = assert!(RAFT_BATCH_BYTES_MAX <= GRPC_MESSAGE_BYTES_MAX / 2);
 
-/// What a node is told at start.
+/// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// Its label.
     pub name: String,
     /// Where it listens, and peers and clients reach it: `host:port`, no port 0.
     pub address: String,
-    /// Where monitoring may read its metrics, `host:port`.
+    /// The address and options of its metrics port.
     pub metrics: Option<redoubt_metrics::Place>,
-    /// `host:port` of other nodes of its cluster, for when those that it knows can't be found where they were. It needs none as long as
-    /// one of them listens where it did.
+    /// The `host:port` of other nodes of its cluster. They are needed only if all known members have changed their address.
     pub peers: Vec<String>,
     /// Its data directory.
     pub dir: PathBuf,
-    /// How it stores.
+    /// The storage options.
     pub storage: Options,
-    /// Where it keeps what can be rebuilt.
+    /// The store for data that can be rebuilt.
     pub metadata: MetadataStore,
-    /// How much of the log lies between two checkpoints: what a start replays at most, and what the index holds twice.
+    /// The distance between two checkpoints. A start replays at most this much, and the index holds twice as much.
     pub checkpoint_every: CheckpointEvery,
-    /// When a fold is due, while this node leads.
+    /// The thresholds for compaction, which apply while this node leads.
     pub fold_after: FoldAfter,
-    /// What is kept for a restore to the past.
+    /// The history that is kept for restores.
     pub retention: Retention,
-    /// Where it gets a base that it lacks, if it is there, before it asks the other nodes.
+    /// The archive to try for a missing base before the other nodes.
     pub archive: Option<Archive>,
-    /// What it shows to others, and whom it takes.
+    /// Its certificate, and the certificates that it accepts.
     pub tls: ClusterTls,
-    /// What its ports share.
+    /// The options that all its ports share.
     pub ports: PortOptions,
     /// How many connections it admits.
     pub limits: ConnectionLimits,
 }
 
-/// Where a node keeps what can be rebuilt from its segments.
+/// The store for data that a node can rebuild from its editlogs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MetadataStore {
     /// In sled, under `metadata/` in the data directory.
     #[default]
     Sled,
-    /// Nowhere: every start rebuilds it. For a data directory that is not on the machine's own file system.
+    /// In memory, so every start rebuilds it. This is for a data directory that is not on the machine's own file system.
     Memory,
 }
 
-/// Why a node could not start or go on.
+/// The reason why a node could not start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The data directory can't be used.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Storage failed: final for this process.
+    /// Storage failed, and this process can't write any more.
     #[error("storage failed, nothing is written any more: {0}")]
     Storage(String),
     /// Raft stopped.
@@ -82,7 +81,7 @@ pub enum NodeError {
     /// Another process acts for the same node.
     #[error("{0}")]
     Twin(String),
-    /// What the log begins behind is not readable by this version.
+    /// This version can't read the state at the log's beginning.
     #[error("the state that the log begins behind is of another version, or no state")]
     Beginning,
     /// The bases can't be opened.
@@ -93,19 +92,19 @@ pub enum NodeError {
     Listen {
         /// The address.
         address: String,
-        /// What went wrong.
+        /// The cause.
         source: std::io::Error,
     },
-    /// A certificate, or what belongs to it, can't be used.
+    /// A certificate or a related file can't be used.
     #[error("TLS can't be used: {0}")]
     Tls(std::io::Error),
-    /// The server ended by an error.
+    /// The gRPC server ended with an error.
     #[error("the gRPC server ended: {0}")]
     Server(String),
 }
 
 impl NodeError {
-    /// Whether the node could start if there was room on its disk.
+    /// Whether the node failed only for lack of disk space.
     pub fn is_for_want_of_room(&self) -> bool {
         match self {
             NodeError::Open(e) => e.is_for_want_of_room(),
@@ -115,7 +114,7 @@ impl NodeError {
     }
 }
 
-/// Why a proposal was not applied here. Whether it is applied elsewhere is unknown for all but `NotLeader`.
+/// The reason why a proposal was not applied here. Except for `NotLeader`, it may still be applied elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The node has no cluster yet.
@@ -127,7 +126,7 @@ pub enum ProposeError {
         /// `host:port` of the leader, if known.
         leader: Option<String>,
     },
-    /// Too few nodes have room on their disks for data.
+    /// Too few nodes have disk space for data.
     #[error("the disks of the journal's nodes are full: fewer than a majority have room for data")]
     NoRoom,
     /// The journal has used up its disk quota.
@@ -166,11 +165,11 @@ pub(super) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),
         // A node that was cut off must not raise the term when it comes back.
         enable_pre_vote: Some(true),
-        // A node that led before it was restarted has applied less than it acknowledged: it must be elected again,
-        // in a term whose first entry stands behind all of that (H1, H8).
+        // A restarted leader has applied less than it acknowledged. It must be elected again, so that the first entry of its new term
+        // follows all acknowledged entries (H1, H8).
         enable_leader_restore: Some(redoubt_env::planted::on("h08_leader_restored")),
-        // The log is the journal: nothing of it goes before a base covers it. A snapshot is what the log begins behind, and is built
-        // only then (`trim.rs`): all that it covers goes.
+        // The log is the journal, so no entry is removed before a base covers it. A snapshot is the state at the log's beginning. It is
+        // built only for trimming (`trim.rs`), and all entries that it covers are removed.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,

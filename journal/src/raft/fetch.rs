@@ -1,5 +1,6 @@
-//! How a node gets the journal's base that it lacks, or the part of one that has rotted: out of the archive, if it was told of one, so that
-//! the other nodes keep their disks and networks for what is written now; or else from one of them.
+//! Fetches the journal's base if this node lacks it, and replaces corrupt chunks of a base.
+//!
+//! A configured archive is tried first, so that the other nodes keep their disks and networks for current writes.
 
 use super::node::Node;
 use super::types::Peer;
@@ -13,10 +14,10 @@ use redoubt_proto::v1::{self, get_base_response};
 use redoubt_types::limits::{BASE_CHUNK_BYTES, BASE_SILENCE_MAX, GRPC_MESSAGE_BYTES_MAX};
 use redoubt_types::{Base, BaseName, payload_crc};
 
-/// The bytes of an RDB from one of them on, cut anywhere.
+/// The bytes of an RDB from some position on, in pieces of any size.
 type Rdb = BoxStream<'static, Result<Bytes, String>>;
 
-/// Who may have a base.
+/// A place that may have a base.
 enum Source<'a> {
     Archive(&'a Archive),
     Node(Peer),
@@ -39,10 +40,10 @@ impl Node {
         archive.chain(others.map(|(_, peer)| Source::Node(peer)))
     }
 
-    /// Gets the journal's base, if this node lacks it.
+    /// Fetches the journal's base if this node lacks it.
     ///
     /// # Errors
-    /// A sentence: why nobody gave it. What came is gone on from by the next attempt.
+    /// When no source delivers it. The next attempt resumes after the bytes that have arrived.
     pub(super) async fn fetch_base(&self) -> Result<(), String> {
         let Some(base) = self.state().admission.base().cloned() else {
             return Ok(());
@@ -66,7 +67,7 @@ impl Node {
         Err(why.join("; "))
     }
 
-    /// Whoever sends it, a base is held only if it is as its manifest says.
+    /// Downloads `base` from `source`. It is stored only if it matches its manifest, whatever the source.
     async fn take_base(&self, source: &Source<'_>, base: &Base) -> Result<(), String> {
         let text = |e: PutError| e.to_string();
         let Some(mut incoming) = self.bases().begin(base.clone()).await.map_err(text)? else {
@@ -81,11 +82,11 @@ impl Node {
         incoming.finish().await.map_err(text)
     }
 
-    /// Sets right what has rotted of the bases here. The rest of such a base is good, and may be what another node lacks: a damaged copy is
-    /// kept, whatever comes of this (`a_base_is_whole_again_though_no_copy_was`).
+    /// Replaces the corrupt chunks of the held bases. A damaged copy is kept even if this fails, because another node may need its intact
+    /// chunks (`a_base_is_whole_again_though_no_copy_was`).
     ///
     /// # Errors
-    /// A sentence: what can't be set right now.
+    /// When a chunk can't be repaired now.
     pub(super) async fn mend_bases(&self) -> Result<(), String> {
         let mut left = Ok(());
         for (name, at) in self.bases().damage().await.map_err(|e| e.to_string())? {
@@ -149,7 +150,7 @@ impl Node {
                     name: Some(redoubt_proto::base_name(&name)),
                     from,
                 };
-                // A connection of its own: on the shared one a large transfer would keep elections and appends waiting.
+                // Use a separate connection. On the shared one, a large transfer would delay elections and appends.
                 let mut journal = JournalClient::new(crate::server::channel(self.env(), &peer.address))
                     .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
                 let asked = journal.get_base(request);
@@ -166,10 +167,10 @@ impl Node {
         }
     }
 
-    /// The bytes of a base from `from` on, as many as are checked at once. What is damaged is not given, and set right after a while.
+    /// Returns the bytes of a base from `from` to the end of that chunk. A damaged chunk is never returned, and is repaired later.
     ///
     /// # Errors
-    /// [`ReadBaseError`].
+    /// When the base is not held, is damaged or can't be opened.
     pub async fn read_base(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
         let read = self.bases().read(name, from).await;
         if let Err(ReadBaseError::Damaged { at, .. }) = &read {
@@ -179,7 +180,7 @@ impl Node {
     }
 }
 
-/// The bytes of a chunk that begins at `at`.
+/// Returns the chunk in `event`, after checking its CRC and that it begins at `at`.
 fn chunk_of(event: v1::GetBaseResponse, at: u64) -> Result<Bytes, String> {
     match event.event {
         Some(get_base_response::Event::Chunk(c)) if c.from == at && payload_crc(&c.bytes) == c.crc => {

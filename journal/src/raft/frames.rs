@@ -38,7 +38,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// What both sides send first. It is longer than HTTP/2's preface, so a server that expects that one refuses it at once.
+/// The first bytes that both sides send. They are longer than HTTP/2's preface, so an HTTP/2 server refuses them at once.
 pub(crate) const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
 
 /// The body is a protobuf message.
@@ -56,17 +56,17 @@ const READ_BYTES: usize = 16 * 1024;
 const FOLLOWER_SILENCE_MAX: Duration = KEEPALIVE_EVERY.saturating_add(KEEPALIVE_TIMEOUT);
 /// How long a follower waits for any frame. It only has a socket to free, so it can wait out a leader's pause.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How long a follower keeps the connection if it ends the call first. Closing it with unread requests sends a reset, which
-/// could overtake the last answer.
+/// How long a follower keeps the connection if it ends the call first. Closing it with unread requests sends a reset, which could overtake
+/// the last response.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// One direction of a call.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-/// The leader's handshake.
+/// Performs the leader's handshake.
 ///
 /// # Errors
-/// When the peer does not take frames: it may run an earlier version, or refuse this node.
+/// When the peer does not accept frames. It may run an earlier version, or refuse this node.
 pub(super) async fn greet(conn: &mut impl Conn) -> io::Result<()> {
     send(conn, GREETING).await?;
     // An HTTP/2 frame begins with its length in three bytes, and the first of those is 0 here.
@@ -94,7 +94,7 @@ pub(crate) async fn expect_greeting(mut input: impl AsyncRead + Unpin) -> io::Re
     Ok(())
 }
 
-/// Sends `requests` after [`greet`], and yields the answers. Requests are sent only while the answers are polled.
+/// Sends `requests` after [`greet`], and yields the responses. Requests are sent only while the responses are polled.
 pub(super) fn call<Request, Answer>(
     env: &Env,
     conn: impl Conn + 'static,
@@ -109,10 +109,10 @@ where
     let env = env.clone();
     let mut sending = Box::pin(async move { write(&env, &mut output, requests.map(Ok)).await }.fuse());
     let both = stream::poll_fn(move |cx| {
-        // An answer goes first, since a commit waits for it.
+        // Poll for a response first, since a commit waits for it.
         let answer = answers.poll_next_unpin(cx);
         if answer.is_pending() {
-            // After a failed write there may still be answers to read. The failure then shows there too.
+            // After a failed write there may still be responses to read. The reader then sees the failure too.
             let _: Poll<io::Result<()>> = sending.poll_unpin(cx);
         }
         answer
@@ -135,7 +135,7 @@ where
 {
     let (input, mut output) = tokio::io::split(conn);
     send(&mut output, GREETING).await?;
-    // Another task may read the requests, and must not outlive the answers.
+    // Another task may read the requests, and must not outlive the responses.
     let (answering, answered) = oneshot::channel::<()>();
     let all_read = Arc::new(AtomicBool::new(false));
     let at_end = all_read.clone();
@@ -156,11 +156,12 @@ where
 
 async fn send(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     output.write_all(bytes).await?;
-    // TLS may keep bytes back.
+    // TLS may buffer bytes.
     output.flush().await
 }
 
-/// Takes the next message only when the socket has taken the last one, so a slow peer gets fewer and larger ones.
+/// Writes `messages` as frames. It takes the next message only when the socket has accepted the last, so a slow peer gets fewer and larger
+/// messages.
 async fn write<M: Message>(
     env: &Env,
     output: &mut (impl AsyncWrite + Unpin),
@@ -234,7 +235,7 @@ struct Reader<R> {
     buffer: BytesMut,
     silence_max: Duration,
     heard_at: BootTime,
-    /// When to look at the silence. A timer for each read would cost a system call.
+    /// Fires when the silence must be checked. A timer for each read would cost a system call.
     check: Timer,
 }
 

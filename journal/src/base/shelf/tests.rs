@@ -1,4 +1,4 @@
-//! What the shelf promises, over the simulated disk.
+//! Tests the shelf's guarantees on the simulated disk.
 
 use super::*;
 use redoubt_env::sim_files::{Fault, SimFiles};
@@ -30,14 +30,14 @@ fn open(files: &SimFiles) -> io::Result<Shelf> {
     Shelf::open(Arc::new(files.clone()), Path::new(DATA))
 }
 
-/// Different in every chunk, and the last one short.
+/// Returns an RDB whose chunks all differ, and whose last chunk is short.
 fn rdb(seed: u8) -> Vec<u8> {
     (0..2 * BASE_CHUNK_BYTES + 777)
         .map(|i| (i / 1000) as u8 ^ seed)
         .collect()
 }
 
-/// Gives `bytes` to the shelf as `base`, in pieces that are no chunks.
+/// Stores `bytes` as `base`, in pieces that don't align with chunks.
 fn put(shelf: &mut Shelf, base: &Base, bytes: &[u8]) -> Result<(), PutError> {
     let Some(mut part) = shelf.begin(base)? else {
         return Ok(());
@@ -209,12 +209,12 @@ fn h04_a_base_for_which_there_is_no_room_takes_none() {
     assert!(matches!(shelf.begin(&base), Err(PutError::NoRoom(_))));
     assert_eq!(files.free_space(), free);
     assert_eq!(shelf.tidy(0, false).unwrap().refused, size);
-    // Others write while it comes: what was set aside is not theirs.
+    // Other writers fill the disk during the transfer, but can't take the allocated space.
     files.set_capacity(Some(size + 12 * 4096));
     let mut part = shelf.begin(&base).unwrap().unwrap();
     files.set_capacity(Some(files.used_space()));
     part.write(&bytes).unwrap();
-    // But what tells of it has no room, and it goes again.
+    // The `sums` file doesn't fit, so the base is removed.
     assert!(matches!(shelf.finish(part), Err(PutError::NoRoom(_))));
     assert_eq!(files.paths(), [] as [PathBuf; 0]);
     files.set_capacity(Some(size + 12 * 4096));
@@ -252,7 +252,7 @@ fn h04_what_nobody_goes_on_with_is_removed_and_at_once_where_the_log_lacks_room(
     }
 }
 
-/// What happens to a base in a node's life.
+/// Runs a typical sequence: stores a base, stores a second across a restart, and removes the first.
 fn live(files: &SimFiles) -> Result<(), PutError> {
     let (first, second) = (rdb(1), rdb(2));
     let (one, two) = (base_of(1, &first), base_of(2, &second));
@@ -291,7 +291,7 @@ fn h19_a_base_is_held_whole_or_not_at_all_whatever_call_fails() {
             files.fail_nth_of_all(nth, fault);
             let result = live(&files);
             let failed = files.failed_calls();
-            // A hint may fail without consequence; everything else is told.
+            // A failed hint has no consequence. Every other failure is reported.
             if cut {
                 files.power_cut(nth);
             }
@@ -307,7 +307,7 @@ fn h19_a_base_is_held_whole_or_not_at_all_whatever_call_fails() {
                 assert_eq!(shelf.held(), [base_of(2, &second)], "call {nth} {failed:?}");
             }
             drop(shelf);
-            // For each of the two, an attempt may find out that what was not synced is not what it was.
+            // For each of the two bases, one attempt may find that its unsynced data was damaged.
             let mut attempts = (0..3).map(|_| live(&files));
             let again = attempts.find(|r| !matches!(r, Err(PutError::Again(_))));
             let again = again.expect("it comes to an end");

@@ -1,4 +1,4 @@
-//! Where each member is reached, and when a leader was last heard.
+//! Records each member's address, and when a leader was last heard.
 
 use super::LOST_AFTER;
 use crate::raft::types::{Membership, Peer};
@@ -6,10 +6,10 @@ use redoubt_types::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Names of members that went, at most: who takes a member out twice is to hear that it is done.
+/// The maximum number of removed members' names that are kept. They let a repeated removal report success.
 const GONE_MAX: usize = 64;
 
-/// Where the members are, shared by all connections to them.
+/// The members' addresses, shared by all connections to them.
 #[derive(Clone, Debug, Default)]
 pub(in crate::raft) struct Addresses(Arc<Mutex<Book>>);
 
@@ -19,21 +19,21 @@ impl Addresses {
     }
 }
 
-/// The book of addresses. Pure.
+/// The address book. It is pure.
 #[derive(Debug, Default)]
 pub(in crate::raft) struct Book {
-    /// The members, as the membership has them.
+    /// The members according to the membership.
     members: BTreeMap<u64, Peer>,
-    /// Where a member was met, if the membership has it elsewhere.
+    /// The address at which a member was met, if it differs from the membership's.
     met: BTreeMap<u64, String>,
-    /// Names of those that were members before.
+    /// The names of former members.
     gone: VecDeque<String>,
-    /// When a leader last reached this node, and a random number of its process.
+    /// When a leader last reached this node, and the random number of that leader's process.
     pub(super) led: Option<(BootTime, u64)>,
 }
 
 impl Book {
-    /// The membership is this one by now. An address that is new in it is newer than where the member was met.
+    /// Adopts a new membership. An address that changed in it replaces the address at which the member was met.
     pub(in crate::raft) fn follow(&mut self, membership: &Membership) {
         let members: BTreeMap<u64, Peer> = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
         if members == self.members {
@@ -58,7 +58,7 @@ impl Book {
             .retain(|id, at| self.members.get(id).is_none_or(|peer| peer.address != *at));
     }
 
-    /// A leader has just reached this node.
+    /// Records that a leader has just reached this node.
     pub(in crate::raft) fn is_led(&mut self, now: BootTime, life: u64) {
         self.led = Some((now, life));
     }
@@ -68,17 +68,17 @@ impl Book {
         self.led.map(|(at, _)| at)
     }
 
-    /// Whether a member is elsewhere than the membership says.
+    /// Whether any member's address differs from the membership's.
     pub(in crate::raft) fn has_moved(&self) -> bool {
         self.met.keys().any(|id| self.members.contains_key(id))
     }
 
-    /// Whether a leader reached this node lately.
+    /// Whether a leader has reached this node recently.
     pub(in crate::raft) fn is_led_since(&self, now: BootTime) -> bool {
         self.led.is_some_and(|(at, _)| now.since(at) < LOST_AFTER)
     }
 
-    /// A member was met at `address`.
+    /// Records that a member was met at `address`.
     pub(in crate::raft) fn meet(&mut self, id: u64, address: &str) {
         if self.members.get(&id).is_some_and(|peer| peer.address == address) {
             self.met.remove(&id);
@@ -87,7 +87,7 @@ impl Book {
         }
     }
 
-    /// Where a member is; `otherwise` if nothing is known of it.
+    /// Returns a member's address, or `otherwise` if the member is unknown.
     pub(in crate::raft) fn of(&self, id: u64, otherwise: &str) -> String {
         let known = || self.members.get(&id).map(|peer| &peer.address);
         self.met
@@ -96,7 +96,7 @@ impl Book {
             .map_or_else(|| otherwise.to_owned(), String::clone)
     }
 
-    /// Members that are elsewhere than the membership says.
+    /// Returns the members whose address differs from the membership's.
     pub(super) fn moved(&self) -> BTreeMap<u64, Peer> {
         let moved = self.met.iter().filter_map(|(id, address)| {
             let name = self.members.get(id)?.name.clone();
@@ -111,7 +111,7 @@ impl Book {
         moved.collect()
     }
 
-    /// Whether a member of that name was taken out, as far as is remembered.
+    /// Whether one of the recently removed members had this name.
     pub(in crate::raft) fn is_gone(&self, name: &str) -> bool {
         self.gone.iter().any(|gone| gone == name)
     }

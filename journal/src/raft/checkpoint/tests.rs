@@ -1,4 +1,4 @@
-//! A state made from a checkpoint, and an index made again, are those that a replay of the whole log makes.
+//! Tests that a state loaded from a checkpoint, and a rebuilt index, equal the results of replaying the whole log.
 
 use super::*;
 use crate::append::{Acquire, AppendEntry, EntryIndex, Genesis, IndexEntry, Session, Verdict};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n";
-/// One group, cut into three fragments: nowhere between commands.
+/// One transaction in three fragments, all cut inside a command.
 const LARGE: [&[u8]; 3] = [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$9\r\n12", b"345", b"6789\r\n"];
 const EVERY: CheckpointEvery = CheckpointEvery {
     entries: 7,
@@ -31,7 +31,7 @@ const NEVER: CheckpointEvery = CheckpointEvery {
 };
 const CLUSTER: ClusterId = ClusterId::new([1; 16]);
 
-/// What stands next in the log.
+/// The next entry of the log.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Another term begins, with its leader's blank entry.
@@ -41,7 +41,7 @@ enum Step {
     Session,
     Lineage(u8),
     Groups(u8),
-    /// The next fragment of a large group.
+    /// The next fragment of a large transaction.
     Fragment,
     /// An append that is refused.
     Refused,
@@ -62,7 +62,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A node's log, its metadata, the machine over them, and the state that never saw a checkpoint.
+/// A node's log, metadata and state machine, and a reference state that never uses checkpoints.
 struct World {
     env: Env,
     metadata: Arc<MapMetadata>,
@@ -70,7 +70,7 @@ struct World {
     machine: Machine,
     whole: JournalState,
     term: u64,
-    /// Fragments of the large group that are in the log.
+    /// The number of fragments of the large transaction that are in the log.
     fragments: usize,
 }
 
@@ -208,13 +208,13 @@ impl World {
         self.whole.applied.unwrap()
     }
 
-    /// The state that a restart has before it replays the rest, `committed` being known as such.
+    /// Returns the state that a restart loads before it replays the rest, if the log records `committed`.
     fn restarted(&self, committed: LogId) -> JournalState {
         let checkpoint = Checkpoint::newest(&self.storage, Some(committed), CLUSTER);
         JournalState::from(checkpoint, EVERY, &self.env)
     }
 
-    /// A machine that has replayed what `state` lacks.
+    /// Returns a machine that starts from `state` and has replayed the rest of the log.
     fn replayed(&self, state: JournalState) -> Machine {
         let from = state.next();
         let machine = Machine::new(self.env.clone(), self.storage.clone(), state, None);
@@ -241,7 +241,7 @@ impl World {
         Pages::new(self.env.clone(), self.storage.clone(), EVERY)
     }
 
-    /// Everything from `seek` on, read in steps as a tail does.
+    /// Reads the index from `seek` to the end, in steps as a tail does.
     fn read_on(&self, pages: &Pages, machine: &Machine, mut seek: Seek) -> Vec<IndexEntry> {
         let mut all = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -258,13 +258,13 @@ fn everything(index: &EntryIndex, seek: Seek) -> Vec<IndexEntry> {
     index.read(seek, usize::MAX).unwrap()
 }
 
-/// What becomes of each key of the metadata.
+/// The damage done to one key of the metadata.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Kept,
     Lost,
     Garbled(usize),
-    /// It has the value of a key before it.
+    /// The key gets the previous key's value.
     Mistaken,
 }
 
@@ -413,7 +413,7 @@ fn h08_a_checkpoint_of_another_log_is_not_believed() {
     for n in 1..50 {
         other.step(Step::Groups(n));
     }
-    // The same cluster, the same places in the log, another leader's entries.
+    // The same cluster and log indexes, but another leader's entries.
     let world = long();
     for (key, value) in other.metadata.all() {
         world.metadata.put(&key, &value).unwrap();

@@ -1,4 +1,4 @@
-//! `redoubt adopt`: a journal that begins with a running server.
+//! `redoubt adopt`: starts a journal from a running server.
 
 use crate::args::Running;
 use crate::failure::Failure;
@@ -13,10 +13,10 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Has the journal begin with the server's dataset, and waits until a proxy serves.
+/// Makes the server's dataset the start of the journal, and waits until a proxy serves.
 ///
 /// # Errors
-/// When it can't, or not now; the server serves as before.
+/// When the adoption fails or is interrupted. The server then serves as before.
 pub(crate) async fn run(
     env: &Env,
     client: &Client,

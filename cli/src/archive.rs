@@ -1,4 +1,4 @@
-//! `redoubt archive`, and archives in the place of a journal's nodes.
+//! `redoubt archive`, and the client that reads an archive instead of the journal nodes.
 
 use crate::args::{Archived, Journal};
 use crate::failure::Failure;
@@ -10,10 +10,10 @@ use redoubt_env::Env;
 use redoubt_types::{Base, ClusterId, JournalName};
 use serde::Serialize;
 
-/// A client that reads the journal out of the archive at `url`.
+/// Returns a client that reads the journal from the archive at `url`.
 ///
 /// # Errors
-/// When there is none, or it can't be read.
+/// When the archive doesn't exist or can't be read.
 pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Client, Failure> {
     let shelf = find(url, journal.cluster, &journal.journal).await?;
     let served = serve(env, shelf).await.map_err(|e| failure(&e))?;
@@ -26,7 +26,7 @@ async fn find(url: &str, cluster: Option<ClusterId>, journal: &JournalName) -> R
     found.await.map_err(|e| failure(&e))
 }
 
-/// A store that fails may answer later; what it says itself does not change.
+/// Classifies an error. A store that failed may answer later; all other errors are final.
 fn failure(error: &ArchiveError) -> Failure {
     match error {
         ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
@@ -34,29 +34,29 @@ fn failure(error: &ArchiveError) -> Failure {
     }
 }
 
-/// What can be restored. Offsets and sizes are bytes.
+/// The range that can be restored. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
 struct Listed {
     /// Absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     cluster: String,
-    /// Any moment from here on.
+    /// The first archived offset.
     from: u64,
-    /// Up to here.
+    /// The end of the archived stream.
     to: u64,
-    /// The last transaction before that.
+    /// The last transaction before `to`.
     txid: u64,
-    /// When it was captured.
+    /// The time at which that transaction was captured.
     time: String,
-    /// What the stream is for.
+    /// The server product and version that wrote the stream.
     server: Option<String>,
-    /// But for these.
+    /// The ranges between `from` and `to` that can't be restored.
     gaps: Vec<Missing>,
     bases: Vec<Start>,
 }
 
-/// Bytes that are not there.
+/// A range of offsets that was never archived.
 #[derive(Debug, Serialize)]
 struct Missing {
     from: u64,
@@ -72,7 +72,7 @@ impl From<&Gap> for Missing {
     }
 }
 
-/// A base, from where a restore begins.
+/// A base from which a restore can start.
 #[derive(Debug, Serialize)]
 struct Start {
     offset: u64,
@@ -96,10 +96,10 @@ impl From<&Base> for Start {
     }
 }
 
-/// Shows what can be restored.
+/// Prints the range that can be restored.
 ///
 /// # Errors
-/// When there is nothing, or it can't be read.
+/// When the archive is empty or can't be read.
 pub(crate) async fn list(of: Archived) -> Result<(), Failure> {
     let shelf = find(&of.url, of.cluster, &of.journal).await?;
     let found = Contents::look(&shelf).await.map_err(|e| failure(&e))?;
@@ -125,7 +125,7 @@ pub(crate) async fn list(of: Archived) -> Result<(), Failure> {
 
 fn print(journal: &JournalName, listed: &Listed) {
     output::line_about(journal, &format!("cluster {}", listed.cluster));
-    // Without a base nothing begins but at the very first byte.
+    // Without a base, a restore can start only at the journal's first byte.
     let from = match (listed.from, listed.bases.first()) {
         (0, _) => "the first byte".to_owned(),
         (_, Some(base)) => format!("offset {} ({})", base.offset, base.time),
@@ -162,7 +162,7 @@ fn print(journal: &JournalName, listed: &Listed) {
     output::line(&output::table(&table));
 }
 
-/// What a verification found. Offsets and sizes are bytes.
+/// The result of a verification. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
 struct Checked {
     /// Absent for `default`.
@@ -175,14 +175,14 @@ struct Checked {
     from: u64,
     to: u64,
     gaps: Vec<Missing>,
-    /// A sentence each.
+    /// One sentence for each problem.
     damage: Vec<String>,
 }
 
-/// Reads all of an archive.
+/// Reads and checks a whole archive.
 ///
 /// # Errors
-/// Damage, or that not all could be read.
+/// When the archive is damaged, or a part of it can't be read.
 pub(crate) async fn verify(env: &Env, of: Archived) -> Result<(), Failure> {
     let unchecked = |e: ArchiveError| Failure::unchecked(e.to_string());
     let archive = Archive::at(&of.url).map_err(unchecked)?;

@@ -259,7 +259,7 @@ pub(crate) struct To {
 }
 
 impl To {
-    /// The moment.
+    /// Returns the moment that the flags name.
     pub(crate) fn moment(self) -> Moment {
         match (self.to_offset, self.to_txid, self.to_time) {
             (Some(offset), ..) => Moment::Offset(offset),
@@ -273,9 +273,9 @@ impl To {
 /// A server that a dataset is restored into.
 #[derive(Clone, Debug)]
 pub(crate) enum Destination {
-    /// `host:port` of one that becomes equal to the journal.
+    /// The `host:port` of an empty server, which becomes equal to the journal.
     Empty(String),
-    /// One that is in use.
+    /// A server that is in use.
     InUse(Endpoint),
 }
 
@@ -313,7 +313,7 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    /// Whether anything was said that makes sense only where there may be keys already.
+    /// Whether any flag is set that applies only to a server that is in use.
     pub(crate) fn is_said(&self) -> bool {
         let Merge {
             keep,
@@ -469,11 +469,11 @@ fn txid(text: &str) -> Result<Txid, String> {
     number.ok_or_else(|| format!("{text:?} is no txid; they are numbers from 1 on"))
 }
 
-/// A Redis server: `host:port`, or `unix:PATH`.
+/// Parses a Redis server's address: `host:port` or `unix:PATH`.
 fn server(text: &str) -> Result<String, String> {
     let of_ipv6 =
         |(host, port): (&str, &str)| host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
-    // Servers are reached without brackets too.
+    // A server's IPv6 address may lack the brackets.
     if text.starts_with(UNIX) || text.rsplit_once(':').is_some_and(of_ipv6) {
         return Ok(text.to_owned());
     }

@@ -1,21 +1,21 @@
-//! `redoubt bootstrap`: makes a cluster of journal nodes that have none yet.
+//! `redoubt bootstrap`: forms a cluster from new journal nodes.
 
 use crate::failure::Failure;
 use redoubt_client::{Client, ClientError};
 use redoubt_types::ClusterId;
 use std::time::Duration;
 
-/// Why there is no cluster yet.
+/// The reason that a bootstrap failed.
 #[derive(Debug)]
 pub(crate) enum Error {
     /// Not every node answered in time.
     Unavailable(Failure),
-    /// The nodes can't be made one cluster.
+    /// The nodes can't form one cluster.
     Final(Failure),
 }
 
-/// Makes one cluster of all of the client's endpoints. Running it again, also after a crash midway, is safe: a cluster
-/// that exists is kept, and completed.
+/// Forms one cluster from all of the client's endpoints. It is safe to run again, even after a crash midway: it keeps and completes an
+/// existing cluster.
 ///
 /// # Errors
 /// See [`Error`].
@@ -28,10 +28,10 @@ pub(crate) async fn bootstrap(client: &Client, deadline: Duration) -> Result<Clu
     })
 }
 
-/// Prints the cluster's id.
+/// Bootstraps the cluster and prints its id.
 ///
 /// # Errors
-/// When a node does not answer, or they belong to different clusters.
+/// When a node does not answer, or the nodes belong to different clusters.
 pub(crate) async fn run(client: &Client, deadline: Duration) -> Result<(), Failure> {
     match bootstrap(client, deadline).await {
         Ok(cluster) => {
@@ -45,7 +45,7 @@ pub(crate) async fn run(client: &Client, deadline: Duration) -> Result<(), Failu
     }
 }
 
-/// What is to be said of so many voters, if their number is even.
+/// Returns a warning if the number of voters is even.
 pub(crate) fn even(voters: usize) -> Option<String> {
     if voters == 0 || !voters.is_multiple_of(2) {
         return None;

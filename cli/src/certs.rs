@@ -1,4 +1,4 @@
-//! `redoubt certs`: the certificates that a cluster's programs show each other, as files.
+//! `redoubt certs`: writes the certificates with which a cluster's programs authenticate each other.
 
 use crate::args::Certs;
 use crate::failure::Failure;
@@ -11,18 +11,18 @@ use std::io;
 use std::path::Path;
 use time::OffsetDateTime;
 
-/// The authority's certificate, which everybody has.
+/// The CA's certificate. Every host gets a copy.
 const CA: &str = "ca.pem";
-/// What it signs with.
+/// The CA's private key.
 const CA_KEY: &str = "ca-key.pem";
-/// In the directory of each who has one.
+/// The certificate in each subject's directory.
 const CERT: &str = "cert.pem";
 const KEY: &str = "key.pem";
 
-/// Makes what was asked for, and says where it is.
+/// Issues and revokes the requested certificates, and prints their paths.
 ///
 /// # Errors
-/// When an authority that is there can't be used, or files can't be written.
+/// When the existing CA can't be used, or a file can't be written.
 pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
     if !asked.revoke.is_empty() {
         // A mistyped directory must not get a new CA.
@@ -99,7 +99,7 @@ fn subjects(asked: &Certs) -> Vec<Subject> {
         .collect()
 }
 
-/// `name` is where a node or a cell is reached, by whatever names; people have no host.
+/// Builds a subject. For a node or a cell, `name` lists all its host names, separated by commas. Readers and admins have no host.
 fn subject(role: Role, name: &str, days: u32) -> Subject {
     let hosts: Vec<_> = name.split(',').map(|host| host.trim().to_owned()).collect();
     let kind = match role {
@@ -115,7 +115,7 @@ fn subject(role: Role, name: &str, days: u32) -> Subject {
     }
 }
 
-/// The authority in `dir`, and whether it was made just now.
+/// Opens or creates the CA in `dir`. Also returns whether it is new.
 fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
     let read = |name: &str| plain_files::read(env.files().as_ref(), &dir.join(name));
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -125,7 +125,7 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
             (Pem { cert, key }, false)
         }
         (Err(a), Err(b)) if [a.kind(), b.kind()] == [io::ErrorKind::NotFound; 2] => {
-            // Each has a name of its own: whoever is shown another one's certificate says so.
+            // Each CA has a unique name, so a peer can report that a certificate comes from another CA.
             let name = format!("Redoubt cluster {:08x}", env.random_nonzero() as u32);
             let new = Authority::create(&name, now(env)).map_err(|e| unusable(dir, &e))?;
             env.files()
@@ -135,7 +135,7 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
             write(&dir.join(CA), &new.cert)?;
             (new, true)
         }
-        // One of the two alone must not be replaced: all that was signed would be worth nothing.
+        // Never replace the CA while one of its two files exists. That would invalidate all certificates that it has signed.
         (cert, key) => {
             let (name, error) = match (cert, key) {
                 (Err(error), _) => (CA, error),
@@ -214,20 +214,20 @@ fn unusable(dir: &Path, error: &AuthorityError) -> Failure {
     ))
 }
 
-/// What the programs of one machine show each other: `dev up` makes them anew each time.
+/// The certificates of a cluster on one machine. `dev up` issues new ones at each start.
 pub(crate) struct Own {
-    /// Of the journal's nodes.
+    /// For the journal nodes.
     pub(crate) node: ClusterTls,
-    /// Of proxies and replays.
+    /// For proxies and replays.
     pub(crate) cell: ClusterTls,
-    /// Of whoever asks them.
+    /// For the command line.
     pub(crate) admin: ClusterTls,
 }
 
-/// Certificates for loopback, in `dir`.
+/// Issues certificates for the loopback address in `dir`.
 ///
 /// # Errors
-/// As of [`make`].
+/// In the same cases as [`make`].
 pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<Own, Failure> {
     let (authority, _) = authority(env, dir)?;
     let files = |role: Role, name: &str| {

@@ -1,4 +1,4 @@
-//! `redoubt compact`: a new base now.
+//! `redoubt compact`: makes a new base now.
 
 use crate::failure::Failure;
 use crate::output;
@@ -7,15 +7,15 @@ use redoubt_env::Env;
 use redoubt_types::BaseName;
 use std::time::Duration;
 
-/// How long the leader may take to be found.
+/// The time limit for finding the leader.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// How often it is asked how the fold goes.
+/// The interval at which the compaction's progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Asks for a fold, and waits until the journal has another base, for `timeout` at most.
+/// Requests a compaction, and waits at most `timeout` for the new base.
 ///
 /// # Errors
-/// When there is nothing to fold, nobody folds in time, or the fold fails: then the base and all editlogs are as they were.
+/// When there is nothing to compact, no replay compacts in time, or the compaction fails. The base and all editlogs are then unchanged.
 pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result<(), Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing is folded: {e}"));
     let before = client.describe(ASK_WAIT).await;
@@ -38,18 +38,18 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
     let mut has_begun = false;
     while !until.since(env.now()).is_zero() {
         env.sleep(LOOK_EVERY).await;
-        // First, so that a compaction that has just ended is not asked for again.
+        // Read the status before the base, so that a compaction that has just ended is not requested again.
         let fold = fold_status(client).await;
         if done(client, old).await {
             return Ok(());
         }
         let Some(fold) = fold else { continue };
         if fold.state == "idle" {
-            // A new leader knows nothing of the request. If this one fails too, the next look repeats it.
+            // A new leader does not know the request. If this request fails too, the next poll repeats it.
             drop(client.compact(LOOK_EVERY).await);
         }
         has_begun |= fold.state == "folding";
-        // It fails without having begun where no replay can fold.
+        // If no replay can compact, the compaction fails without having begun.
         if fold.state == "failed" && (has_begun || fold.failures == 0) {
             let text = format!(
                 "the fold by {} failed, all is as it was: {}",
@@ -75,7 +75,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
     )))
 }
 
-/// Says what the new base is, if there is one.
+/// Whether the journal has a base other than `old`. Prints the new base.
 async fn done(client: &Client, old: Option<BaseName>) -> bool {
     let Ok(journal) = client.describe(ASK_WAIT).await else {
         return false;

@@ -1,9 +1,9 @@
-//! Durations on the command line, and as they are told.
+//! Parses and formats durations.
 
 pub(crate) use redoubt_config::duration as parse;
 use std::time::Duration;
 
-/// A duration as people read it: `850 ms`, `1.5 s`.
+/// Formats a duration for people: `850 ms`, `1.5 s`.
 pub(crate) fn shown(d: Duration) -> String {
     if d < Duration::from_secs(1) {
         return format!("{} ms", d.as_millis());

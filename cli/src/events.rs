@@ -1,4 +1,4 @@
-//! `redoubt events`: who wrote when, and why that changed.
+//! `redoubt events`: shows the history of writers, and the reason for each change.
 
 use crate::failure::Failure;
 use crate::output::{self, Output};
@@ -8,10 +8,10 @@ use redoubt_env::Env;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Pause before another node is asked, when the one that told fails.
+/// The pause before another node is asked after a failure.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// An event, as `--output json` has it: one object a line.
+/// An event in the form of `--output json`, which prints one object per line.
 #[derive(Serialize)]
 struct Told {
     /// Absent for `default`.
@@ -26,7 +26,7 @@ struct Told {
     message: String,
 }
 
-/// What happened, in a word, whose doing it was, and in a sentence.
+/// Returns an event's name, the cell that caused it, and a sentence that describes it.
 fn said(what: &Happened) -> (&'static str, Option<&str>, String) {
     match what {
         Happened::Acquired {
@@ -88,10 +88,10 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
     }
 }
 
-/// Prints the last events, and with `follow` those to come.
+/// Prints the recent events. With `follow`, also prints new ones as they happen.
 ///
 /// # Errors
-/// When no node can tell; with `follow` only until one did.
+/// When no node answers. With `follow`, unavailable nodes are an error only before the first event.
 pub(crate) async fn run(env: &Env, client: &Client, follow: bool, output: Output) -> Result<(), Failure> {
     let (mut last, mut was_told) = (0, false);
     loop {

@@ -1,4 +1,4 @@
-//! `redoubt failover`: another cell takes over, in order.
+//! `redoubt failover`: hands the writer's role over to another cell.
 
 use crate::failure::Failure;
 use crate::output;
@@ -6,19 +6,19 @@ use redoubt_client::{Client, WriterError};
 use redoubt_env::Env;
 use std::time::Duration;
 
-/// How long the leader may take to be found.
+/// The time limit for finding the leader.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// How long the change may take: a handover is over, or void, well before.
+/// The time limit for the handover. A handover completes or expires well before it.
 const DONE_WAIT: Duration = Duration::from_secs(25);
-/// How long a cell may take to be known that was just started, or to a leader that was just elected.
+/// How long the leader may take to learn of a cell, if the cell has just started or the leader was just elected.
 const KNOWN_WAIT: Duration = Duration::from_secs(2);
-/// Pause between two questions.
+/// The pause between attempts.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Has the cell called `to` take over, or the one that is nearest to the tail, and waits until it serves.
+/// Hands over to the cell `to`, or to the cell nearest to the tail, and waits until it serves.
 ///
 /// # Errors
-/// When none can, or it did not.
+/// When no cell can take over, or the chosen cell does not.
 pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<(), Failure> {
     let before = client.describe(ASK_WAIT).await;
     let before = before
@@ -68,7 +68,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
     Ok(())
 }
 
-/// The name of the cell that serves with a valid lease.
+/// Returns the name of the cell that serves with a valid lease.
 async fn serving_cell(client: &Client) -> Option<String> {
     let writer = client.describe(ASK_WAIT).await.ok()?.writer;
     let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());

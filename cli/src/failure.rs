@@ -1,22 +1,22 @@
-//! How a command fails: one sentence for people, one exit code for scripts.
+//! The failure of a command: a sentence for people, and an exit code for scripts.
 
 use redoubt_client::ClientError;
 use std::process::ExitCode;
 
-/// Exit codes of `redoubt`, besides 0 (done) and 2 (the command line can't be understood, from clap).
+/// The exit codes of `redoubt`, other than 0 (success) and clap's 2 (invalid command line).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
-    /// 1: refused or failed; asking again as it is won't help.
+    /// 1: the command was refused or failed. Repeating it unchanged will not help.
     Failed,
-    /// 2: a check could not be made; nothing is known.
+    /// 2: a check could not be made, so the result is unknown.
     Unchecked,
-    /// 3: nobody could answer in time (no quorum, nothing listens, not healthy in time); asking again may help.
+    /// 3: there was no answer in time (no quorum, nothing listens, not healthy in time). A retry may help.
     Unavailable,
-    /// 130: ended at once by a second Ctrl-C.
+    /// 130: Ctrl-C aborted the command.
     Killed,
 }
 
-/// Why a command ended without doing what it was asked to.
+/// The reason that a command did not complete.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Failure {
@@ -24,7 +24,7 @@ pub(crate) struct Failure {
     message: String,
 }
 
-/// Why a question to the journal failed, without the words that it failed: behind a sentence that says so.
+/// Returns only the cause of a failed request, for use after a sentence that already reports the failure.
 pub(crate) fn why(error: &ClientError) -> String {
     match error {
         ClientError::Unavailable(why) => why.clone(),
@@ -34,7 +34,7 @@ pub(crate) fn why(error: &ClientError) -> String {
 }
 
 impl Failure {
-    /// Refused, or failed for a reason that stays.
+    /// Creates a failure for a refusal or a permanent error.
     pub(crate) fn failed(message: impl Into<String>) -> Self {
         Failure {
             code: Code::Failed,
@@ -42,7 +42,7 @@ impl Failure {
         }
     }
 
-    /// What was to be checked could not be.
+    /// Creates a failure for a check that could not be made.
     pub(crate) fn unchecked(message: impl Into<String>) -> Self {
         Failure {
             code: Code::Unchecked,
@@ -50,7 +50,7 @@ impl Failure {
         }
     }
 
-    /// Nobody answered in time.
+    /// Creates a failure for a request that got no answer in time.
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Failure {
             code: Code::Unavailable,
@@ -58,7 +58,7 @@ impl Failure {
         }
     }
 
-    /// Ended by the user before it was done.
+    /// Creates a failure for a command that the user interrupted.
     pub(crate) fn killed(message: impl Into<String>) -> Self {
         Failure {
             code: Code::Killed,
@@ -66,7 +66,7 @@ impl Failure {
         }
     }
 
-    /// What a question to the journal amounts to that nobody answered, or that was refused; `nothing` says what did not come of it.
+    /// Converts the error of a journal request that was refused or not answered. `nothing` begins the message, and says what was not done.
     pub(crate) fn unanswered(nothing: impl std::fmt::Display, error: &ClientError) -> Self {
         let message = format!("{nothing}: {}", why(error));
         match error {
@@ -75,12 +75,12 @@ impl Failure {
         }
     }
 
-    /// What a failed use of a file or a socket amounts to; `doing` is verb and object.
+    /// Converts the error of a file or socket operation. `doing` is a verb and its object.
     pub(crate) fn io(doing: impl std::fmt::Display, error: &std::io::Error) -> Self {
         Failure::failed(format!("can't {doing}: {error}"))
     }
 
-    /// The same kind of failure in other words.
+    /// Returns a failure with the same exit code and another message.
     pub(crate) fn with_message(&self, message: impl Into<String>) -> Self {
         Failure {
             code: self.code,
@@ -88,7 +88,6 @@ impl Failure {
         }
     }
 
-    /// What the process ends with.
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self.code {
             Code::Failed => 1,

@@ -14,9 +14,10 @@ use redoubt_types::{BootTime, ClusterId, JournalName, Quota};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long the nodes may take to answer one request.
+/// The time limit for one request to the nodes.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// Journals that are created at the same time. Each holds an election, and many at once slow the journals that serve.
+/// The maximum number of journals that are created at once. Each holds an election, and many elections at once slow the journals that
+/// serve.
 pub(crate) const CREATIONS_MAX: usize = 8;
 
 /// Runs the subcommand.
@@ -42,7 +43,7 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
     }
 }
 
-/// The journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
+/// Returns the journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
 ///
 /// A cell's configuration file may name its own journal and that journal's cluster id. The id still guards against the wrong nodes.
 ///
@@ -194,7 +195,7 @@ async fn find(nodes: &Client, name: &JournalName) -> Result<ListedJournal, Failu
     list.get(name).cloned().ok_or_else(unknown)
 }
 
-/// A change of the catalog failed. `doing` is verb and object.
+/// Converts the error of a catalog change. `doing` is a verb and its object.
 fn unchanged(doing: &str, error: &WriterError) -> Failure {
     match error {
         WriterError::Refused { message, .. } => Failure::failed(format!("can't {doing}: {message}")),

@@ -1,7 +1,12 @@
-//! `redoubt`: status, tail, rebuild and bootstrap of a journal's cluster, and whole clusters on one machine.
+//! The `redoubt` command. It administers a journal's cluster, and runs whole clusters on one machine.
 //!
-//! Exit codes: 0 done; 1 refused or failed; 2 the command line can't be understood, or verify could not check; 3 nobody
-//! could answer in time (no quorum, nothing listens, not healthy in time); 130 `dev up` was killed by a second Ctrl-C.
+//! | exit code | meaning |
+//! |---|---|
+//! | 0 | Success |
+//! | 1 | The command was refused or failed |
+//! | 2 | The command line is invalid, or `verify` could not check |
+//! | 3 | No answer in time: no quorum, nothing listens, or not healthy in time |
+//! | 130 | Ctrl-C aborted the command. `dev up` needs a second Ctrl-C for that |
 
 mod adopt;
 mod archive;
@@ -47,14 +52,14 @@ async fn main() -> ExitCode {
         Ok(given) => given,
         Err(exit) => return exit,
     };
-    // What goes wrong is said by the command itself; the libraries' own words are for those who ask for them.
+    // Each command reports its own errors, so the libraries log only on request.
     let filter = EnvFilter::try_from_env("REDOUBT_LOG").unwrap_or_else(|_| EnvFilter::new("off"));
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .init();
     let run = async {
-        // What runs on one machine has certificates of its own, or none.
+        // `dev` and `certs` use their own certificates, or none.
         let env = match args.command {
             Command::Dev { .. } | Command::Certs(_) => Env::real(),
             _ => args
@@ -86,7 +91,7 @@ fn client(env: &Env, journal: Journal) -> Client {
     )
 }
 
-/// A client of what is to be read, be it nodes or an archive.
+/// Returns a client that reads from the nodes or from an archive.
 async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
     let Source {
         endpoints,

@@ -1,4 +1,4 @@
-//! `redoubt member`: who is a member of the cluster.
+//! `redoubt member`: lists and changes the members of the cluster.
 
 use crate::args::{Journal, MemberCommand};
 use crate::bootstrap::even;
@@ -14,15 +14,15 @@ use redoubt_types::ClusterId;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long a question may take to be answered.
+/// The time limit for one request.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// How often the leader is asked to go on.
+/// The interval at which the leader is asked for the next step.
 const STEP_EVERY: Duration = Duration::from_millis(300);
 
-/// Does what is asked for.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// When that can't be, or is not done in time: then it can be gone on with.
+/// When the change is refused or not complete in time. After a timeout, the same command continues it.
 pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Failure> {
     // The members of all journals follow those of `default`.
     let journal = command.journal_mut();
@@ -125,7 +125,7 @@ async fn identify(node: &Client, at: &str) -> Result<Member, Failure> {
     })
 }
 
-/// Has the node at `new` wait to be taken in. One that is a member already stays one.
+/// Prepares the node at `new` to be added. A node that is already a member stays one.
 async fn join(env: &Env, journal: &Journal, new: &str) -> Result<Member, Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing was changed: {e}"));
     let client = client(env, journal.clone());
@@ -149,13 +149,13 @@ async fn join(env: &Env, journal: &Journal, new: &str) -> Result<Member, Failure
     })
 }
 
-/// What the leader is asked to go on with.
+/// A membership change to request from the leader.
 enum Asked {
     Change(MemberChange),
     Replace(String, Member),
 }
 
-/// Has the leader go on until it is done; `not_done` begins what is said otherwise.
+/// Repeats the request until the leader has completed the change. `not_done` begins the error message.
 async fn go_on(
     env: &Env,
     client: &Client,
@@ -194,7 +194,7 @@ async fn go_on(
     }
 }
 
-/// The members as the leader sees them; none if it does not answer, or belongs to another cluster than `cluster`.
+/// Returns the leader's view of the members. It is empty if the leader does not answer, or does not belong to `cluster`.
 async fn standings(client: &Client, cluster: Option<ClusterId>) -> Vec<MemberStanding> {
     let asked = client.status().await.into_iter();
     let is_ours = |status: &NodeStatus| cluster.is_none() || status.identity.cluster == cluster;
@@ -209,7 +209,7 @@ async fn warn_of_even(client: &Client) {
     }
 }
 
-/// A member, as JSON has it.
+/// A member in the JSON output.
 #[derive(Serialize)]
 struct MemberView {
     name: String,
@@ -219,9 +219,9 @@ struct MemberView {
     votes: bool,
     /// `level`, `lags` or `missing`.
     follows: &'static str,
-    /// Entries of the log that it lacks; null: not known.
+    /// The number of log entries that it lacks, or null if unknown.
     lacks_entries: Option<u64>,
-    /// Since it last answered the leader; null: never.
+    /// The time since it last answered the leader, or null if it never has.
     heard_ms_ago: Option<u64>,
 }
 

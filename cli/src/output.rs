@@ -1,4 +1,4 @@
-//! Standard output and error, and their two forms. No control character except the line feed gets through here.
+//! Writes to stdout and stderr, as text or JSON. The only control character that gets through is the line feed.
 
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
@@ -20,14 +20,14 @@ pub(crate) enum Output {
     Json,
 }
 
-/// A line to stdout. Errors are passed over: when nobody reads any more, there is nobody to tell either.
+/// Prints a line to stdout. Ignores errors, because they mean that the reader has gone.
 pub(crate) fn line(text: &str) {
     let mut out = io::stdout().lock();
     drop(writeln!(out, "{}", printable_lines(text)));
     drop(out.flush());
 }
 
-/// A line to stdout about one journal. It begins with the name, except for `default`.
+/// Prints a line about one journal to stdout. The line begins with the journal's name, except for `default`.
 pub(crate) fn line_about(journal: &JournalName, text: &str) {
     match name_of(journal) {
         Some(name) => line(&format!("journal {name}: {text}")),
@@ -35,30 +35,30 @@ pub(crate) fn line_about(journal: &JournalName, text: &str) {
     }
 }
 
-/// The name that output shows: none for `default`.
+/// Returns the name to show in output, or `None` for `default`.
 pub(crate) fn name_of(journal: &JournalName) -> Option<String> {
     (!journal.is_default()).then(|| journal.to_string())
 }
 
-/// A line to stderr.
+/// Prints a line to stderr.
 pub(crate) fn note(text: &str) {
     drop(writeln!(io::stderr().lock(), "{}", printable_lines(text)));
 }
 
-/// A table without lines.
+/// Returns a table without borders.
 pub(crate) fn plain() -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING);
     table
 }
 
-/// How a long command goes, to stderr: each thing once a second at most, however often its numbers change.
+/// Prints a long command's progress to stderr. Messages that differ only in their numbers appear at most once a second.
 pub(crate) struct PacedNotes {
     env: Env,
     last: Mutex<Option<(String, BootTime)>>,
 }
 
-/// How often the same thing is said with other numbers.
+/// The minimum interval between messages that differ only in their numbers.
 const SAY_EVERY: Duration = Duration::from_secs(1);
 
 impl PacedNotes {
@@ -69,7 +69,7 @@ impl PacedNotes {
         }
     }
 
-    /// Says `text`, unless the same was just said.
+    /// Prints `text`, unless a similar message was just printed.
     pub(crate) fn say(&self, text: &str) {
         let (thing, now) = (text.replace(|c: char| c.is_ascii_digit(), ""), self.env.now());
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -81,7 +81,7 @@ impl PacedNotes {
     }
 }
 
-/// How many columns stdout has, if it is a terminal.
+/// Returns the width of stdout, if it is a terminal.
 pub(crate) fn columns() -> Option<u16> {
     let stdout = Term::stdout();
     stdout
@@ -90,12 +90,12 @@ pub(crate) fn columns() -> Option<u16> {
         .map(|(_, columns)| columns)
 }
 
-/// A table's text, as it fits on stdout.
+/// Renders a table to fit stdout.
 pub(crate) fn table(table: &Table) -> String {
     fitted(table, columns())
 }
 
-/// A table's text, without the blanks that fill its last column. What is wider than `columns` goes on below, within its own column.
+/// Renders a table without trailing spaces. If it is wider than `columns`, text wraps within its own column.
 pub(crate) fn fitted(table: &Table, columns: Option<u16>) -> String {
     let mut table = table.clone();
     if let Some(columns) = columns {
@@ -110,7 +110,7 @@ pub(crate) fn fitted(table: &Table, columns: Option<u16>) -> String {
         .join("\n")
 }
 
-/// Bytes as people read them.
+/// Formats a number of bytes for people.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
     let mut whole = bytes;

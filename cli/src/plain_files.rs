@@ -1,19 +1,18 @@
-//! Whole small files, over the file seam: the CLI's own state, and what the kernel tells in /proc.
+//! Reads and writes whole small files through the file interface: the CLI's own state, and files in /proc.
 //!
-//! The calls block, as all of [`Files`] does; the CLI has no storage thread, since nothing here is on a path where a
-//! few microseconds matter.
+//! The calls block, like all of [`Files`]. The CLI needs no storage thread, because a few microseconds don't matter here.
 
 use redoubt_env::files::{Files, Mode};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-/// Bytes of one file that are read at most: what is read here is a few KB, and a stranger's file must not fill memory.
+/// The maximum size of a file that is read. The expected files have a few KB, and an unexpected one must not fill the memory.
 const FILE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Everything in `path`, whose length need not be known beforehand (files in /proc say 0).
+/// Reads all of `path` without relying on its length, which is 0 for files in /proc.
 ///
 /// # Errors
-/// `NotFound`, what the operating system says, or `InvalidData` when there are more than 16 MiB.
+/// When the file can't be read, such as `NotFound`, or `InvalidData` when it exceeds 16 MiB.
 pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     let file = files.open(path, Mode::Read)?;
     let mut content = Vec::new();
@@ -32,10 +31,10 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The last `bytes` of `path` at most.
+/// Reads at most the last `bytes` of `path`.
 ///
 /// # Errors
-/// What the operating system says.
+/// When the file can't be read.
 pub(crate) fn read_end(files: &dyn Files, path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
     let file = files.open(path, Mode::Read)?;
     let mut content = vec![0; bytes];
@@ -44,11 +43,11 @@ pub(crate) fn read_end(files: &dyn Files, path: &Path, bytes: usize) -> io::Resu
     Ok(content)
 }
 
-/// Puts a file with `content` in the place of `path`, atomically: a reader sees the old content or the new one. It
-/// is not made durable: what is written here means nothing after the machine was restarted.
+/// Replaces `path` with `content` atomically, so a reader sees either the old or the new content. It does not sync, because these files are
+/// meaningless after a reboot.
 ///
 /// # Errors
-/// What the operating system says.
+/// When the file can't be written or renamed.
 pub(crate) fn replace(files: &dyn Files, path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
@@ -59,10 +58,10 @@ pub(crate) fn replace(files: &dyn Files, path: &Path, content: &[u8]) -> io::Res
     files.rename(&new, path)
 }
 
-/// Makes the file `path` with `content`, durable once its directory is synced.
+/// Creates the file `path` with `content`. It is durable once its directory is synced.
 ///
 /// # Errors
-/// `AlreadyExists`, or what else the operating system says.
+/// When the file exists (`AlreadyExists`) or can't be written.
 pub(crate) fn write_new(files: &dyn Files, path: &Path, content: &[u8]) -> io::Result<()> {
     let file = files.open(path, Mode::CreateNew)?;
     file.write_at(&[IoSlice::new(content)], 0)?;
@@ -72,7 +71,7 @@ pub(crate) fn write_new(files: &dyn Files, path: &Path, content: &[u8]) -> io::R
 /// Removes `path`, which need not exist.
 ///
 /// # Errors
-/// What the operating system says.
+/// When the file exists and can't be removed.
 pub(crate) fn remove(files: &dyn Files, path: &Path) -> io::Result<()> {
     match files.remove(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),

@@ -1,4 +1,4 @@
-//! Bytes as redis-cli and MONITOR print them: in double quotes, with what is not printable escaped.
+//! Quotes bytes as redis-cli and MONITOR do: in double quotes, with unprintable bytes escaped.
 
 use std::fmt::Write;
 

@@ -1,7 +1,7 @@
 //! `redoubt rebuild`: makes an empty server equal to the journal's tail.
 //!
-//! The work is the replay's; what is decided here is what a Ctrl-C does: a server that was told to follow a master that
-//! goes away with this process must be told otherwise.
+//! The replay crate does the work. This module handles Ctrl-C: the server follows a master inside this process, so it must be detached
+//! before the process exits.
 
 use crate::failure::Failure;
 use crate::restore::no_moment;
@@ -13,15 +13,15 @@ use redoubt_resp::info::{Role, parse_replication};
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// How often the progress is said.
+/// The interval between progress messages.
 const SAY_EVERY: Duration = Duration::from_secs(1);
-/// How long the server may take to answer.
+/// The time limit for a reply from the server.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
-/// Rebuilds the journal as of `moment` into the server at `into`.
+/// Rebuilds the dataset as of `moment` in the server at `into`.
 ///
 /// # Errors
-/// When the server is not one that may be rebuilt into, or it was not done; the sentence says how the server was left.
+/// When the server is unsuitable, or the rebuild does not finish. The error says in which state the server was left.
 pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
     let was_master = role(env, &into).await == Some(Role::Master);
     let mut said_at: Option<BootTime> = None;
@@ -47,7 +47,7 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
                 Ok(())
             }
             Err(RebuildError::Moment(e)) => Err(no_moment(&e)),
-            // The journal's own tail is for a new server only.
+            // The hint applies only to a restore. A rebuild to the tail is meant for a new server.
             Err(e @ RebuildError::Unfit { .. }) if moment != Moment::Tail => Err(Failure::failed(format!(
                 "{e}. To restore into a server that is in use, through its proxy, say --into redis://HOST:PORT"
             ))),
@@ -64,9 +64,9 @@ async fn role(env: &Env, server: &str) -> Option<Role> {
     Some(parse_replication(info.as_bytes()?).ok()?.role)
 }
 
-/// Leaves the server as a master if it was one, and says how it was left.
+/// Makes the server a master again if it was one. Returns a sentence about its state.
 async fn let_go(env: &Env, into: &str, was_master: bool) -> String {
-    // A server that was somebody's replica before was refused, and must stay what it was.
+    // A server that was already a replica was refused, and must stay unchanged.
     if !was_master || role(env, into).await == Some(Role::Master) {
         return format!("interrupted; {into} may hold a part of the journal, and is NOT equal to it");
     }

@@ -1,4 +1,4 @@
-//! `redoubt recover`: what is left of a cluster whose majority is lost for good, and a new cluster out of it.
+//! `redoubt recover`: inspects the surviving nodes of a cluster that has lost its majority for good, and makes a new cluster from one.
 
 mod named;
 
@@ -19,16 +19,16 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a member may take to accept a connection before it counts as lost: a second and a third attempt of TCP's are within.
+/// A member that does not accept a connection within this time counts as lost. The time covers TCP's second and third attempts.
 const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// What is printed. Offsets are bytes.
+/// The command's output. Offsets are in bytes.
 #[derive(Serialize)]
 struct View {
     directories: Vec<Directory>,
-    /// The directory that lost least; null when the first was made a new cluster before, and can't be compared.
+    /// The directory that lost least. It is null if the first directory is already a new cluster, and so can't be compared.
     furthest: Option<String>,
-    /// The new cluster; null when none was made.
+    /// The new cluster's id, or null if none was made.
     new_cluster: Option<String>,
     /// The named journals. The other fields are about `default`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -44,18 +44,18 @@ struct Directory {
     /// Raft's term and index of the log's last record.
     last_term: u64,
     last_index: u64,
-    /// Behind the last record that the node knew to be committed, and the journal's tail there.
+    /// The index after the last record that the node knew to be committed, and the journal's tail there.
     committed_end: u64,
     committed_tail: u64,
-    /// The journal with all of the log.
+    /// The journal's tail if the whole log is applied.
     tail: u64,
     txid: u64,
     /// When the newest bytes were captured, UTC.
     captured: Option<String>,
-    /// What was written in the last minute before that.
+    /// The writes in the minute before `captured`.
     last_minute: LastMinute,
     members: Vec<Member>,
-    /// The journal's base, if it is not here.
+    /// The journal's base, if this directory lacks it.
     lacks_base: Option<String>,
     damage: Vec<String>,
 }
@@ -105,10 +105,10 @@ impl Directory {
     }
 }
 
-/// Says what the directories hold, and makes a cluster of the first if that was asked for.
+/// Prints what the directories hold, and on request makes a new cluster from the first.
 ///
 /// # Errors
-/// When one can't be read, or the first must not be made a cluster: nothing was changed then.
+/// When a directory can't be read, or the first must not become a cluster. Nothing is changed in those cases.
 pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &asked.dirs {
@@ -117,7 +117,7 @@ pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
     let is_done = asked.force_new_cluster && survivors[0].is_alone();
     let best = match furthest(&survivors) {
         Ok(best) => Some(best),
-        // The same command again, after it had succeeded.
+        // The command is being repeated after it succeeded.
         Err(_) if is_done => None,
         Err(why) => return Err(Failure::failed(why)),
     };
@@ -247,7 +247,7 @@ fn look_into(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
 
 fn read(env: &Env, dir: &Path) -> Result<Survivor, SurvivorError> {
     let bar = bar("reading");
-    // What can't be listed is told when it is read.
+    // A listing error is reported by the read below.
     let of = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
     let found = Survivor::of(env, dir, &mut |more| {
@@ -270,16 +270,17 @@ fn refused(dir: &Path, error: &SurvivorError) -> Failure {
     })
 }
 
-/// Refuses while any member answers: it is not lost, and may know of more. Returns of which others nobody can say that they are lost.
+/// Fails if any member answers, because that member is not lost and may have more data. Returns a sentence for each member that can't be
+/// shown to be lost.
 ///
-/// Lost is a member only where nothing accepts a connection. What does may be the member, and only not talk to this program: it repairs its log,
-/// or wants a certificate.
+/// A member counts as lost only if nothing accepts a connection at its address. A process that accepts one may be the member even if it
+/// does not answer: it may be repairing its log, or require a certificate.
 async fn refuse_needless(
     env: &Env,
     survivor: &Survivor,
     named: &[NamedJournal],
 ) -> Result<Vec<String>, Failure> {
-    // A named journal may still have members that `default` has let go.
+    // A named journal may still have members that `default` has removed.
     let mut members: Vec<_> = survivor.members.iter().collect();
     for member in named
         .iter()
@@ -317,7 +318,7 @@ async fn refuse_needless(
     )))
 }
 
-/// Whether a failed connection says that nobody is there.
+/// Whether a connection error shows that nothing listens at the address.
 fn is_nobody(kind: ErrorKind) -> bool {
     matches!(
         kind,
@@ -325,7 +326,7 @@ fn is_nobody(kind: ErrorKind) -> bool {
     )
 }
 
-/// Whether that node answers there, whichever cluster it is of by now.
+/// Whether the node `id` answers at `address`, whichever cluster it now belongs to.
 async fn is_there(env: &Env, id: NodeId, address: &str) -> bool {
     let config = ClientConfig {
         endpoints: vec![address.to_owned()],
@@ -339,14 +340,14 @@ async fn is_there(env: &Env, id: NodeId, address: &str) -> bool {
 /// Whether the nodes of these directories could elect a leader of the old cluster.
 fn is_majority(survivors: &[Survivor]) -> bool {
     let voters = || survivors[0].members.iter().filter(|(.., votes)| *votes);
-    // A directory that was cut off on its way to a new cluster no longer votes with the others.
+    // A directory whose conversion to a new cluster was interrupted no longer votes with the others.
     survivors.iter().any(|one| {
         let is_left = |id| survivors.iter().any(|s| s.node == id && s.cluster == one.cluster);
         2 * voters().filter(|(id, ..)| is_left(*id)).count() > voters().count()
     })
 }
 
-/// Refuses a log of which a part can't be read: what lies behind that part would be lost too, and others that are left may have it.
+/// Refuses a log with an unreadable part. The records after that part would be lost too, and other survivors may have them.
 fn refuse_damaged(dir: &Path, survivor: &Survivor) -> Result<(), Failure> {
     let Some(damage) = survivor.damage.first() else {
         return Ok(());
@@ -358,7 +359,7 @@ fn refuse_damaged(dir: &Path, survivor: &Survivor) -> Result<(), Failure> {
     )))
 }
 
-/// Refuses what loses more than has to be lost.
+/// Refuses a recovery that would lose more than necessary.
 fn refuse_loss(view: &View, best: usize, is_majority: bool, doubts: Vec<String>) -> Result<(), Failure> {
     let (first, further) = (&view.directories[0], &view.directories[best]);
     let mut why = doubts;
@@ -429,7 +430,7 @@ fn print(d: &Directory) {
     }
 }
 
-/// What can be said of what is lost.
+/// Returns a sentence that describes the loss as far as it is known.
 fn loss(survivor: &Survivor) -> String {
     let pace = survivor.pace;
     let rate = match pace.seconds {

@@ -1,4 +1,4 @@
-//! One question to a RESP server: for health checks only.
+//! Sends a single command to a RESP server, for health checks and simple control.
 
 use bytes::BytesMut;
 use redoubt_env::Env;
@@ -7,13 +7,13 @@ use redoubt_resp::stream::encode_command;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Bytes of an answer at most: INFO has a few KB.
+/// The maximum size of a reply. INFO has a few KB.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
 
-/// Connects to `address`, sends one command and returns the answer.
+/// Connects to `address`, sends one command and returns the reply.
 ///
 /// # Errors
-/// A short text that says what is wrong with the server: nobody listens, it answers an error, or not within `deadline`.
+/// When the connection fails, the reply is an error, or `deadline` passes. The error is a short text.
 pub(crate) async fn ask(
     env: &Env,
     address: &str,

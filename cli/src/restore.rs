@@ -1,4 +1,4 @@
-//! `redoubt restore` and `redoubt export`: the dataset as of one moment.
+//! `redoubt restore` and `redoubt export`: reproduce the dataset as of one moment.
 
 use crate::args::{Export, Merge, Scratch};
 use crate::failure::Failure;
@@ -13,10 +13,10 @@ use redoubt_replay::{
 use redoubt_types::Db;
 use std::path::{Path, PathBuf};
 
-/// Makes an RDB of `moment` at `path`.
+/// Writes an RDB of `moment` to `path`.
 ///
 /// # Errors
-/// When there is something at `path`, there is no such moment, or it can't be made.
+/// When `path` exists, the journal has no such moment, or the RDB can't be made.
 pub(crate) async fn to_file(
     env: &Env,
     client: &Client,
@@ -42,10 +42,11 @@ pub(crate) async fn to_file(
     Ok(())
 }
 
-/// Writes the dataset of `moment` into a server that is in use, as its clients do.
+/// Writes the dataset of `moment` into a server that is in use, with ordinary client commands.
 ///
 /// # Errors
-/// When there is no such moment, the server holds what it may not, or not all could be written; then it can be said again.
+/// When the journal has no such moment, the server holds keys that the flags don't allow, or a write fails. The command can then be
+/// repeated.
 pub(crate) async fn into_use(
     env: &Env,
     client: &Client,
@@ -120,7 +121,7 @@ fn restored(given: &Given) -> String {
     text
 }
 
-/// Why there is no such moment, with the times that are of use then.
+/// Converts the error for a moment that can't be found, and adds the relevant time.
 pub(crate) fn no_moment(error: &MomentError) -> Failure {
     match error {
         MomentError::Journal(e @ ClientError::Refused { .. }) => {
@@ -145,7 +146,7 @@ fn failure(error: RestoreError) -> Failure {
 /// Exports the tail to `path`.
 ///
 /// # Errors
-/// As of [`to_file`].
+/// In the same cases as [`to_file`].
 pub(crate) async fn export(
     env: &Env,
     client: &Client,
@@ -159,19 +160,19 @@ pub(crate) async fn export(
     absent(&path)?;
     let io = |what: &str, e: std::io::Error| Failure::io(format_args!("{what} {}", path.display()), &e);
     env.files().create_dir(&path).map_err(|e| io("make", e))?;
-    // Names and manifest of a server with `appendfilename` as it is by default, since Redis 7.0.
+    // The file names and manifest that Redis 7.0 and later use with the default `appendfilename`.
     let (base, more) = ("appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof");
     let made = make(env, client, Moment::Tail, &path.join(base), &path, scratch).await;
     let report = match made {
         Ok(report) => report,
         Err(failure) => {
-            // Made above, and empty.
+            // The directory was created above, and is empty.
             let _stays = std::fs::remove_dir(&path);
             return Err(failure);
         }
     };
     let manifest = format!("file {base} seq 1 type b\nfile {more} seq 1 type i\n");
-    // The manifest last: without it nothing is loaded.
+    // Write the manifest last, because a server loads nothing without it.
     for (name, text) in [(more, ""), ("appendonly.aof.manifest", &manifest)] {
         crate::plain_files::write_new(env.files().as_ref(), &path.join(name), text.as_bytes())
             .map_err(|e| io("write into", e))?;
@@ -222,7 +223,7 @@ async fn make(
     tokio::select! {
         biased;
         made = restore(env, client, moment, &config, path, progress) => made.map_err(failure),
-        // What was begun goes with the future.
+        // Dropping the future cleans up the partial work.
         _ = tokio::signal::ctrl_c() => Err(Failure::killed("interrupted; nothing was made".to_owned())),
     }
 }

@@ -1,4 +1,4 @@
-//! `redoubt certs`.
+//! The arguments of `redoubt certs`.
 
 use redoubt_types::JournalName;
 use std::path::PathBuf;

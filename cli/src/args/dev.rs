@@ -1,4 +1,4 @@
-//! `redoubt dev`.
+//! The arguments of `redoubt dev`.
 
 use crate::dev::core::Restart;
 use crate::dev::layout::Kind;
@@ -88,7 +88,6 @@ pub(crate) struct Up {
 }
 
 impl Up {
-    /// What was asked for.
     pub(crate) fn into_options(self) -> Options {
         Options {
             dir: self.dir.dir,

@@ -1,4 +1,4 @@
-//! `redoubt journal`.
+//! The arguments of `redoubt journal`.
 
 use super::{Journal, Scratch};
 use crate::duration;
@@ -85,7 +85,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// `quota` with these limits in place of its own.
+    /// Returns `quota` with these limits in place of its own.
     pub(crate) fn applied_to(self, quota: Quota) -> Quota {
         Quota {
             disk_bytes: self.disk_quota.map_or(quota.disk_bytes, |limit| limit.0),
@@ -98,7 +98,7 @@ impl Limits {
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
 
-/// Parses a [`Limit`] of at least so many bytes.
+/// Parses a [`Limit`] and rejects sizes below this number of bytes.
 #[derive(Clone, Copy)]
 struct AtLeast(u64);
 

@@ -1,4 +1,4 @@
-//! `redoubt member`.
+//! The arguments of `redoubt member`.
 
 use super::Journal;
 use crate::duration;
@@ -82,7 +82,7 @@ pub(crate) enum MemberCommand {
 }
 
 impl MemberCommand {
-    /// The nodes that the command is sent to.
+    /// Returns the nodes that the command is sent to.
     pub(crate) fn journal_mut(&mut self) -> &mut Journal {
         let (Self::List { journal, .. }
         | Self::Add { journal, .. }

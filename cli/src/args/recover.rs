@@ -1,4 +1,4 @@
-//! `redoubt recover`.
+//! The arguments of `redoubt recover`.
 
 use crate::output::Output;
 use redoubt_client::parse_address;

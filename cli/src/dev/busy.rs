@@ -1,22 +1,20 @@
-//! A server that is to end, and is busy with a script.
+//! Ends a script that keeps a server from stopping. A server ignores signals while a script runs.
 //!
-//! Decides what ends the script: the server does not look at signals before that. Promises that a server which is not busy is told
-//! nothing, and that a script which has written is killed only with its server, after some time: nothing that it wrote was
-//! acknowledged to anybody, and the journal has everything else.
+//! A server that is not busy gets only a `PING`. A script that has written can't be killed, so after some time its server is shut down.
+//! This is safe: none of the script's writes were acknowledged, and the journal has all other writes.
 
 use crate::{output, redis};
 use redoubt_env::Env;
 use std::time::Duration;
 
-/// How long a server may take to say whether it is busy. It says nothing before a script has run for `busy-reply-threshold`, 5 s by
-/// default.
+/// The time limit for a reply. A server sends no reply until a script has run for `busy-reply-threshold`, 5 s by default.
 const ANSWER_WAIT: Duration = Duration::from_secs(6);
-/// How often it is asked.
+/// The pause between attempts.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How often a script that can't be killed is waited for: 5 s.
+/// The number of attempts to kill a script, which take 5 s in total.
 const TRIES: usize = 50;
 
-/// Ends what keeps the server `name` at `address` busy. Ready when it is not busy, or gone.
+/// Ends the script that keeps the server `name` at `address` busy. Returns once the server is idle or gone.
 pub(super) async fn free(env: Env, name: String, address: String) {
     let ask = async |command: &[&str]| {
         let answer = redis::ask(&env, &address, command, ANSWER_WAIT).await;
@@ -29,7 +27,7 @@ pub(super) async fn free(env: Env, name: String, address: String) {
         if n == 0 {
             output::note(&format!("{name} is busy with a script, which is ended first"));
         }
-        // Each answers for its own kind.
+        // Each command kills only its own kind of script.
         ask(&["SCRIPT", "KILL"]).await;
         ask(&["FUNCTION", "KILL"]).await;
         env.sleep(ASK_EVERY).await;

@@ -1,8 +1,8 @@
-//! The running components, as child processes.
+//! Runs the components as child processes.
 //!
-//! Promises: a child is reaped nowhere but in [`Children::next_exit`], so a pid that is still in the table is the
-//! child's, and a signal to it can't reach anybody else. Each child leads a process group of its own: a Ctrl-C in the
-//! terminal reaches the supervisor only, and what a server forked can be killed with it.
+//! Only [`Children::next_exit`] reaps a child. A pid in the table therefore still belongs to the child, and a signal can't reach another
+//! process. Each child leads its own process group, so Ctrl-C in the terminal reaches only the supervisor, and a server's forks can be
+//! killed with it.
 
 use super::layout::Part;
 use super::paths::Paths;
@@ -29,7 +29,7 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    /// Starts a component; returns its pid. Its output goes to its log, and its identity to `DIR/NAME/pid`.
+    /// Starts a component and returns its pid. Its output goes to its log, and its identity to `DIR/NAME/pid`.
     ///
     /// # Errors
     /// When its folder or log can't be written, or the program can't be started.
@@ -47,15 +47,15 @@ impl Children {
         let log = open_log(&paths.log(part), env, call)?;
         let mut command = Command::new(&call.program);
         for variable in ClusterTls::VARIABLES {
-            // Those are for another cluster.
+            // These variables belong to another cluster.
             command.env_remove(variable);
         }
         let child = command
             .args(&call.args)
             .current_dir(&folder)
-            // Logs are files.
+            // The log is a file.
             .env("NO_COLOR", "1")
-            // They are of this cluster, and not of the one that a file or variables tell this shell's commands of.
+            // The child belongs to this cluster, so it must not inherit the shell's settings for another one.
             .env_remove(redoubt_config::FILE_VARIABLE)
             .env_remove("REDOUBT_CLUSTER")
             .env_remove("REDOUBT_JOURNAL")
@@ -68,8 +68,7 @@ impl Children {
         let pid = child.id().unwrap_or_default();
         self.running.insert(index, child);
         let program = call.program.file_name().unwrap_or_default().to_string_lossy();
-        // A supervisor that is killed before this line leaves a process without a record: such a one is found by
-        // the folder that it works in.
+        // If the supervisor is killed before this line, the child has no record. It is then found by its working directory.
         if let Some(identity) = proc::identify(files, pid, &program) {
             let record = serde_json::to_vec(&identity).unwrap_or_default();
             plain_files::replace(files, &paths.pid(&part.name), &record)?;
@@ -77,7 +76,7 @@ impl Children {
         Ok(pid)
     }
 
-    /// Waits until a child ends, and takes it out of the table. Never returns while there is none. Cancel-safe.
+    /// Waits until a child exits, and removes it from the table. Never returns while the table is empty. Cancel-safe.
     pub(crate) async fn next_exit(&mut self) -> (usize, String) {
         let (index, status) = poll_fn(|cx| {
             for (index, child) in &mut self.running {
@@ -95,20 +94,20 @@ impl Children {
         )
     }
 
-    /// Whether a child was killed, by whomever, and is not reaped yet.
+    /// Whether any process has killed the child, which is not yet reaped.
     pub(crate) fn is_dying(&self, env: &Env, index: usize) -> bool {
         let pid = self.running.get(&index).and_then(Child::id);
         pid.is_some_and(|pid| proc::is_dying(env.files().as_ref(), pid))
     }
 
-    /// Asks a child to end; nothing if it has ended.
+    /// Asks a child to exit. Does nothing if it has exited.
     pub(crate) fn terminate(&self, index: usize) {
         if let Some(pid) = self.running.get(&index).and_then(Child::id) {
             proc::terminate(pid);
         }
     }
 
-    /// Kills a child and what it forked; nothing if it has ended.
+    /// Kills a child and its forks. Does nothing if it has exited.
     pub(crate) fn kill(&self, index: usize) {
         if let Some(pid) = self.running.get(&index).and_then(Child::id) {
             proc::kill_group(pid);
@@ -116,7 +115,7 @@ impl Children {
     }
 }
 
-/// The log, open at its end, behind a line that says what begins here.
+/// Opens the log for appending, and writes a line with the time and the command.
 fn open_log(path: &Path, env: &Env, call: &Call) -> io::Result<std::fs::File> {
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
     let args: Vec<_> = call.args.iter().map(|a| a.to_string_lossy()).collect();

@@ -1,12 +1,12 @@
-//! `DIR/cluster.json`: what runs, for tools.
+//! `DIR/cluster.json`: lists the components for other tools.
 //!
-//! Its shape is a contract: tests and tools of other people read it. It exists only while the cluster is up: it is
-//! first written when everything is healthy, and gone once the cluster is being stopped.
+//! Tests and third-party tools rely on its format. The file exists only while the cluster is up. It is first written when all components
+//! are healthy, and removed when the shutdown begins.
 
 use super::layout::Kind;
 use serde::{Deserialize, Serialize};
 
-/// Name of the file in DIR.
+/// The file's name in DIR.
 pub(crate) const FILE: &str = "cluster.json";
 
 /// The file's content.
@@ -19,20 +19,20 @@ pub(crate) struct Cluster {
 /// One component.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Component {
-    /// Its name, which stays when it is started again.
+    /// Its name, which is the same after a restart.
     pub(crate) name: String,
-    /// What it is.
+    /// Its kind.
     pub(crate) kind: Kind,
-    /// The process, null while there is none.
+    /// Its process id, or null while it does not run.
     pub(crate) pid: Option<u32>,
-    /// Where it listens, `ip:port`.
+    /// Its listen address, as `ip:port`.
     pub(crate) address: String,
-    /// Path of its log, absolute.
+    /// The absolute path of its log.
     pub(crate) log: String,
-    /// Where its metrics are, `ip:port`; stock servers have none.
+    /// Its metrics address, as `ip:port`. Stock servers have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metrics: Option<String>,
-    /// The cell that it is of, such as `cell-1`; journal nodes are of none.
+    /// Its cell, such as `cell-1`. Journal nodes have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<String>,
     /// The named journal that it serves. Absent for `default` and for journal nodes.
@@ -41,7 +41,7 @@ pub(crate) struct Component {
 }
 
 impl Cluster {
-    /// The file's bytes: one line of JSON.
+    /// Returns the file's content: one line of JSON.
     pub(crate) fn to_json(&self) -> String {
         // A struct of strings and numbers always serialises.
         serde_json::to_string(self).unwrap_or_default()

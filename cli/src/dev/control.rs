@@ -1,7 +1,7 @@
-//! The supervisor's socket, `DIR/control.sock`: one request per connection, a line of JSON each way.
+//! The supervisor's socket, `DIR/control.sock`. A connection carries one request and one answer, each a line of JSON.
 //!
-//! A unix socket's path has 107 bytes at most, and DIR may be longer: both sides open DIR and name the socket through
-//! `/proc/self/fd/N`, whatever DIR is called.
+//! A Unix socket's path is limited to 107 bytes, and DIR may be longer. Both sides therefore open DIR and name the socket through
+//! `/proc/self/fd/N`.
 
 use super::paths::Paths;
 use crate::failure::Failure;
@@ -18,14 +18,14 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
 const FILE: &str = "control.sock";
-/// A request or an answer, bytes at most.
+/// The maximum size of a request or an answer.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// How long a client may take to send its request, or to take its answer.
+/// The time limit for a client to send its request, or to read its answer.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
-/// Requests that wait for the supervisor at most; further clients wait in the socket's queue.
+/// The maximum number of queued requests. Further clients wait in the socket's backlog.
 const REQUESTS_MAX: usize = 16;
 
-/// What a supervisor is asked to do.
+/// A request to the supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "lowercase")]
 pub(crate) enum Request {
@@ -34,19 +34,19 @@ pub(crate) enum Request {
         /// Its name.
         name: String,
     },
-    /// End a component.
+    /// Stop a component.
     Stop {
         /// Its name.
         name: String,
     },
-    /// End everything, in order.
+    /// Stop all components in order.
     Down,
 }
 
-/// What came of it.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// It was done.
+    /// Whether the request succeeded.
     pub(crate) ok: bool,
     /// A sentence for the user.
     pub(crate) message: String,
@@ -60,14 +60,14 @@ impl From<Result<String, String>> for Answer {
     }
 }
 
-/// Who asked, and waits for the answer.
+/// A connection that waits for its answer.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: UnixStream,
 }
 
 impl Client {
-    /// Answers. A client that does not listen any more is none of our business.
+    /// Sends the answer. Ignores a client that has gone.
     pub(crate) async fn answer(mut self, env: &Env, answer: &Answer) {
         let mut line = serde_json::to_vec(answer).unwrap_or_default();
         line.push(b'\n');
@@ -85,7 +85,7 @@ impl Control {
     /// Listens in DIR, which this process must have locked.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the socket can't be created.
     pub(crate) fn listen(env: &Env, paths: &Paths) -> io::Result<Control> {
         plain_files::remove(env.files().as_ref(), &paths.dir().join(FILE))?;
         let dir = open_dir(paths)?;
@@ -98,18 +98,18 @@ impl Control {
         })
     }
 
-    /// The next request. Cancel-safe.
+    /// Waits for the next request. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<(Request, Client)> {
         self.requests.recv().await
     }
 }
 
-/// Removes the socket's file, if there is one: nobody listens any more.
+/// Removes the socket's file, if it exists.
 pub(crate) fn remove(env: &Env, paths: &Paths) {
     drop(plain_files::remove(env.files().as_ref(), &paths.dir().join(FILE)));
 }
 
-/// One client after the other: there are few, and each is read for a bounded time.
+/// Reads clients one at a time. There are few, and each read has a time limit.
 async fn accept(env: Env, listener: UnixListener, sender: mpsc::Sender<(Request, Client)>) {
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
@@ -154,10 +154,10 @@ fn socket_in(dir: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/{FILE}", dir.as_raw_fd()))
 }
 
-/// Asks the supervisor of DIR; `None` if none runs there.
+/// Sends a request to the supervisor of DIR. Returns `None` if no supervisor runs there.
 ///
 /// # Errors
-/// When it goes away without an answer.
+/// When the connection fails, or the supervisor exits without an answer.
 pub(crate) async fn ask(paths: &Paths, request: &Request) -> Result<Option<Answer>, Failure> {
     let Ok(dir) = open_dir(paths) else { return Ok(None) };
     let mut stream = match UnixStream::connect(socket_in(&dir)).await {

@@ -1,11 +1,12 @@
-//! What the supervisor decides: what is started, started again, ended and killed, and when.
+//! Decides when the supervisor starts, restarts, stops and kills each component.
 //!
-//! Pure: events in, actions out. It knows no process, signal, socket, file or clock; the shell in [`super::supervisor`]
-//! does what it says and tells it what came of it.
+//! This is a pure core: it takes events and returns actions. It knows no process, signal, socket, file or clock. The shell in
+//! [`super::supervisor`] performs the actions and reports the results.
 //!
-//! Promises: a component that dies is started again after the delay, unless somebody asked for its end; components
-//! end in the order of [`Kind::ENDING`], each kind only after the one before it is gone, and none is waited for
-//! without bound; cluster.json is published only from the first health to the beginning of the end.
+//! Guarantees:
+//! - A component that dies is restarted after the delay, unless it was asked to stop.
+//! - Components stop in the order of [`Kind::ENDING`], each kind only after the previous kind is gone. Every wait has a time limit.
+//! - cluster.json is published only between the first time that the cluster is healthy and the start of the shutdown.
 
 mod words;
 
@@ -15,17 +16,17 @@ use super::layout::{Kind, Part};
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// Deaths of one component before the first health after which starting up is given up.
+/// Startup fails when one component dies this many times before the cluster is healthy.
 const DEATHS_MAX: u32 = 5;
-/// How long the end waits for the replicas to have what the master wrote last.
+/// How long the shutdown waits for the replicas to receive the master's last writes.
 pub(crate) const LAST_BYTES_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a component that was asked to end is waited for before it is killed. A server waits up to 10 s for
-/// its replicas (`shutdown-timeout`) and then writes its RDB.
+/// Returns how long a component may take to stop before it is killed. A server waits up to 10 s for its replicas (`shutdown-timeout`) and
+/// then writes its RDB.
 pub(crate) fn grace(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::Master | Kind::Replica => 30,
-        // Its clients' answers, the last captured bytes, the lease.
+        // A proxy sends its last replies, appends the last captured bytes and releases the lease.
         Kind::Proxy => 15,
         Kind::Journal => 10,
         Kind::Replay => 5,
@@ -34,19 +35,19 @@ pub(crate) fn grace(kind: Kind) -> Duration {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// No process, and none will be started by itself.
+    /// Has no process, and will not be started automatically.
     Down,
-    /// [`Action::Spawn`] was asked for.
+    /// [`Action::Spawn`] was requested.
     Spawning,
     Up {
         pid: u32,
     },
-    /// Asked to end; killed at `kill_at`, unless it was already.
+    /// Was asked to stop, and will be killed at `kill_at`. `None` means that it was already killed.
     Ending {
         pid: u32,
         kill_at: Option<BootTime>,
     },
-    /// Dead, started again at `at`.
+    /// Has died, and will be restarted at `at`.
     Waiting {
         at: BootTime,
     },
@@ -56,8 +57,8 @@ enum State {
 enum Life {
     Starting,
     Healthy,
-    /// Kinds before `stage` in [`Kind::ENDING`] are gone. `replicas_until`: until when the replicas are waited for,
-    /// once that began.
+    /// The kinds before `stage` in [`Kind::ENDING`] are gone. `replicas_until` is the deadline of the wait for the replicas, once that wait
+    /// has begun.
     Ending {
         stage: usize,
         replicas_until: Option<BootTime>,
@@ -85,7 +86,7 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    /// Nothing runs.
+    /// Creates a core in which no component runs.
     pub(crate) fn new(parts: &[Part], restart: Restart) -> Self {
         let member = |p: &Part| Member {
             kind: p.kind,
@@ -103,7 +104,7 @@ impl Core {
         }
     }
 
-    /// The process of a component.
+    /// Returns the process id of a component.
     pub(crate) fn pid(&self, part: usize) -> Option<u32> {
         match self.members[part].state {
             State::Up { pid } | State::Ending { pid, .. } => Some(pid),
@@ -111,17 +112,17 @@ impl Core {
         }
     }
 
-    /// Whether the cluster was healthy and is not being ended.
+    /// Whether the cluster has become healthy and is not shutting down.
     pub(crate) fn is_up(&self) -> bool {
         self.life == Life::Healthy
     }
 
-    /// Whether the end was asked for.
+    /// Whether a shutdown was requested.
     pub(crate) fn is_ending(&self) -> bool {
         matches!(self.life, Life::Ending { .. } | Life::Finished)
     }
 
-    /// When [`Event::Tick`] is wanted next.
+    /// Returns when the next [`Event::Tick`] is due.
     pub(crate) fn due(&self) -> Option<BootTime> {
         let of_state = |m: &Member| match m.state {
             State::Waiting { at } => Some(at),
@@ -135,7 +136,7 @@ impl Core {
         self.members.iter().filter_map(of_state).chain(replicas).min()
     }
 
-    /// Takes note of an event, and says what to do.
+    /// Applies an event and returns the actions to perform.
     pub(crate) fn step(&mut self, now: BootTime, event: Event) -> Vec<Action> {
         let mut todo = Vec::new();
         match event {
@@ -192,7 +193,7 @@ impl Core {
             .start_ticket
             .take()
             .map(|ticket| Action::Answer(ticket, runs));
-        // Before the answer: whoever was told may read the file at once.
+        // Publish before answering, because the client may read the file at once.
         self.publish(todo);
         todo.extend(answer);
         if ending {
@@ -247,7 +248,7 @@ impl Core {
             }
             State::Down | State::Spawning | State::Waiting { .. } => {}
         }
-        // Before the answers: whoever was told may read the file at once.
+        // Publish before answering, because the client may read the file at once.
         self.publish(todo);
         todo.extend(answer);
         let member = &mut self.members[part];
@@ -260,7 +261,7 @@ impl Core {
         self.advance(now, todo);
     }
 
-    /// Decides whether a component without a process gets another one, and when.
+    /// Decides whether and when a component without a process is restarted.
     fn after_death(
         &mut self,
         now: BootTime,
@@ -297,7 +298,7 @@ impl Core {
         let name = &member.name;
         let refusal = match member.state {
             _ if ending => "everything is being stopped".to_owned(),
-            // Whoever kills a component and then starts it means the next process, not the one that is going.
+            // A user who kills a component and then starts it wants a new process, not the dying one.
             State::Up { .. } if dying && member.start_ticket.is_none() => {
                 member.start_ticket = Some(ticket);
                 return;
@@ -376,7 +377,7 @@ impl Core {
         if !self.is_ending() {
             todo.push(Action::Unpublish);
         }
-        // Everything at once: no stage is left to wait for.
+        // All components are killed at once, so no stage is left.
         self.life = Life::Ending {
             stage: Kind::ENDING.len(),
             replicas_until: None,
@@ -394,7 +395,7 @@ impl Core {
         self.finish_if_empty(todo);
     }
 
-    /// Goes on with the end as far as it goes without waiting.
+    /// Advances the shutdown as far as possible without waiting.
     fn advance(&mut self, now: BootTime, todo: &mut Vec<Action>) {
         while let Life::Ending {
             stage,
@@ -435,7 +436,7 @@ impl Core {
         }
     }
 
-    /// Whether replicas can still get anything: a replay runs, and a quorum of the journal.
+    /// Whether the replicas can still be fed: a replay and a quorum of journal nodes are running.
     fn can_feed(&self) -> bool {
         let of = |kind| self.members.iter().filter(move |m| m.kind == kind);
         let up = |m: &&Member| matches!(m.state, State::Up { .. });
@@ -443,7 +444,7 @@ impl Core {
             && 2 * of(Kind::Journal).filter(up).count() > of(Kind::Journal).count()
     }
 
-    /// The replicas need not be waited for any more: they have all, or the time is up.
+    /// Ends the wait for the replicas, because they have caught up or the time is up.
     fn replicas_done(&mut self, now: BootTime, late: Option<Duration>, todo: &mut Vec<Action>) {
         let Life::Ending {
             stage,

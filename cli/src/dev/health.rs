@@ -1,6 +1,6 @@
-//! Whether every component is healthy, and why not.
+//! Checks the health of each component, and explains why one is unhealthy.
 //!
-//! Decides from what the components say; asks them all at the same time, so that one that hangs delays no other.
+//! It queries all components concurrently, so a component that hangs delays no other.
 
 use super::layout::{Kind, Part, endpoints};
 use crate::redis;
@@ -12,15 +12,15 @@ use redoubt_types::{JournalName, Offset, RunId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a component may take to answer one question.
+/// The time limit for one query to a component.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// How long the journal may take to say where its confirmed tail is.
+/// The time limit for the journal to report its confirmed tail.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(2);
 
-/// What was seen of one component: what it does, or why it is not healthy.
+/// The state of a healthy component, or the reason that it is unhealthy.
 pub(crate) type Health = Result<String, String>;
 
-/// Asks the components of a cluster how they are.
+/// Queries the components of a cluster for their health.
 #[derive(Clone)]
 pub(crate) struct Doctor {
     env: Env,
@@ -30,14 +30,13 @@ pub(crate) struct Doctor {
     journals: BTreeMap<JournalName, Client>,
 }
 
-/// What a redis-server says about itself.
+/// The state that a redis-server reports.
 struct Server {
     run_id: RunId,
     replication: ReplicationInfo,
 }
 
 impl Doctor {
-    /// Asks `parts`.
     pub(crate) fn new(env: &Env, parts: &[Part]) -> Self {
         let config = ClientConfig {
             endpoints: endpoints(parts),
@@ -59,12 +58,12 @@ impl Doctor {
         }
     }
 
-    /// The client of the cluster's journal.
+    /// Returns the client of the `default` journal.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The named journals that the cluster needs.
+    /// Returns the named journals that the cluster needs.
     pub(crate) fn named_journals(&self) -> Vec<JournalName> {
         self.journals
             .keys()
@@ -73,12 +72,12 @@ impl Doctor {
             .collect()
     }
 
-    /// The name of a component.
+    /// Returns the name of a component.
     pub(crate) fn name(&self, part: usize) -> &str {
         &self.parts[part].name
     }
 
-    /// The health of every component, in order.
+    /// Returns the health of every component, in order.
     pub(crate) async fn examine(&self) -> Vec<Health> {
         let described = join_all(
             self.journals
@@ -160,7 +159,7 @@ impl Doctor {
         })
     }
 
-    /// Waits until every replica that answers holds all that the journal does.
+    /// Waits until every replica that answers has reached its journal's tail.
     pub(crate) async fn replicas_have_all(&self) {
         for (name, client) in &self.journals {
             loop {
@@ -179,7 +178,7 @@ impl Doctor {
             .iter()
             .filter(|p| p.kind == Kind::Replica && p.journal == *journal)
         {
-            // One that does not answer is not fed either: it was stopped, or died.
+            // A replica that does not answer was stopped or has died, so it will not catch up.
             let Ok(server) = self.server(part).await else {
                 continue;
             };
@@ -190,7 +189,7 @@ impl Doctor {
         true
     }
 
-    /// Waits until the replay can be connected to, or `wait` is over.
+    /// Waits at most `wait` until every replay accepts connections.
     pub(crate) async fn replay_listens(&self, wait: Duration) {
         let until = self.env.now().plus(wait);
         for replay in self.parts.iter().filter(|p| p.kind == Kind::Replay) {
@@ -213,8 +212,8 @@ fn judge_journal(description: &Description, address: &str) -> Health {
     Ok(format!("{role}, tail {} confirmed", description.position.tail))
 }
 
-/// A master is *the* master when the journal's current epoch has a session that names its very process, and its
-/// replid is the lineage's last: a process that was promoted by an earlier epoch, or by somebody else, is not.
+/// A master is healthy only if the session of the current epoch names its process, and its replid is the last of the lineage. This excludes
+/// a server that an earlier epoch or another program promoted.
 fn judge_master(server: &Server, journal: &Description) -> Health {
     if server.replication.role != Role::Master {
         let link = if server.replication.link_up {

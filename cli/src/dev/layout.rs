@@ -1,35 +1,35 @@
-//! Which components a cluster on one machine has: their names, ports and the order in which they end.
+//! Defines the components of a cluster on one machine: their names, ports and shutdown order. This module is pure.
 //!
-//! Pure. Ports, for `--port-base B` (7000 by default): the proxy has B, the journal nodes B+101 …, the master B+201,
-//! the replicas B+211 …, the replay B+301. Metrics are at B+1 (proxy), B+2 (replay) and B+111 … (journal nodes).
+//! With `--port-base B` (7000 by default), the proxy has port B, the journal nodes B+101 …, the master B+201, the replicas B+211 … and the
+//! replay B+301. Metrics are at B+1 (proxy), B+2 (replay) and B+111 … (journal nodes).
 //!
-//! A further cell has a master, a proxy and a replay of its own: at B+202 …, B+10 …, B+302 …, and its metrics beside its proxy's port. Proxies speak
-//! Sentinel's protocol then, three ports behind their own, and answer reads of a replica one further.
+//! Each further cell has its own master (B+202 …), proxy (B+10 …) and replay (B+302 …). Its metrics ports follow its proxy's port. With
+//! several cells, a proxy on port P also answers Sentinel clients on P+3 and serves replica reads on P+4.
 //!
-//! With several masters, cells and replicas are numbered through, master by master. From the tenth cell on, each cell has ten ports of
-//! its own from B+400: the proxy's five, then the master's and the replay's.
+//! With several masters, cells and replicas are numbered consecutively across all masters. From the tenth cell on, each cell has a block of
+//! ten ports, starting at B+400: five for the proxy, then the master's and the replay's.
 
 use redoubt_types::JournalName;
 use serde::{Deserialize, Serialize};
 
-/// `--port-base` when nothing is said.
+/// The default of `--port-base`.
 pub(crate) const PORT_BASE: u16 = 7000;
-/// Journal nodes when nothing is said.
+/// The default number of journal nodes.
 pub(crate) const JOURNALS: u16 = 3;
-/// Journal nodes at most: more voters only cost.
+/// The maximum number of journal nodes. More voters only add cost.
 const JOURNALS_MAX: u16 = 9;
-/// Cells at most: their ports must end before the journal's and the replicas'.
+/// The maximum number of cells. Their ports must stay below those of the journal nodes and the replicas.
 const CELLS_MAX: u16 = 9;
-/// Replicas at most: their ports must end before the replay's.
+/// The maximum number of replicas. Their ports must stay below the replay's port.
 const REPLICAS_MAX: u16 = 80;
 /// The largest distance of a port from the base, with one cell.
 const PORT_SPAN: u16 = 301;
-/// Masters at most.
+/// The maximum number of masters.
 const MASTERS_MAX: u16 = 100;
 /// The distance of the tenth cell's ports from the base.
 const FURTHER_CELLS_FROM: u16 = 400;
 
-/// What a component is.
+/// The kind of a component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
@@ -39,15 +39,15 @@ pub(crate) enum Kind {
     Master,
     /// A redis-server that stays a replica.
     Replica,
-    /// What clients connect to.
+    /// The proxy that clients connect to.
     Proxy,
-    /// What feeds all redis-servers.
+    /// The replay that feeds the redis-servers.
     Replay,
 }
 
 impl Kind {
-    /// All kinds in the order in which they end. Each may still need the ones behind it: the master hands its last
-    /// bytes to the proxy, which appends them to the journal, which the replay feeds to the replicas.
+    /// All kinds in shutdown order. Each may still need the later kinds: the master hands its last bytes to the proxy, the proxy appends
+    /// them to the journal, and the replay feeds them to the replicas.
     pub(crate) const ENDING: [Kind; 5] = [
         Kind::Master,
         Kind::Replica,
@@ -56,7 +56,7 @@ impl Kind {
         Kind::Journal,
     ];
 
-    /// The word in names, in cluster.json and on the command line.
+    /// Returns the word for this kind in component names, in cluster.json and on the command line.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Kind::Journal => "journal",
@@ -86,32 +86,32 @@ impl std::str::FromStr for Kind {
 /// One component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
-    /// `journal-1` …: also the name of its folder.
+    /// Its name, such as `journal-1`. Its folder has the same name.
     pub(crate) name: String,
-    /// What it is.
+    /// Its kind.
     pub(crate) kind: Kind,
-    /// Where it listens, on loopback.
+    /// Its port on the loopback address.
     pub(crate) port: u16,
-    /// Where it tells its metrics; `None` for stock servers, which have none.
+    /// Its metrics port, or `None` for stock servers.
     pub(crate) metrics_port: Option<u16>,
-    /// The cell that it is of, from 1; `None` for journal nodes.
+    /// Its cell, counted from 1, or `None` for journal nodes.
     pub(crate) cell: Option<u16>,
     /// The journal that it serves. Journal nodes carry all, and have `default` here.
     pub(crate) journal: JournalName,
 }
 
 impl Part {
-    /// `127.0.0.1:PORT`.
+    /// Returns `127.0.0.1:PORT`.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Where a proxy speaks Sentinel's protocol, when there are several cells.
+    /// Returns the address where a proxy answers Sentinel clients, if there are several cells.
     pub(crate) fn sentinel_address(&self) -> String {
         format!("127.0.0.1:{}", self.port + 3)
     }
 
-    /// Where it answers reads while its cell does not serve, when there are several.
+    /// Returns the address where a standby's proxy serves reads, if there are several cells.
     pub(crate) fn stale_reads_address(&self) -> String {
         format!("127.0.0.1:{}", self.port + 4)
     }
@@ -122,13 +122,13 @@ impl Part {
             .any(|p| p.kind == Kind::Master && p.journal == self.journal && p.cell != self.cell)
     }
 
-    /// The same of its metrics.
+    /// Returns the address of its metrics.
     pub(crate) fn metrics_address(&self) -> Option<String> {
         self.metrics_port.map(|port| format!("127.0.0.1:{port}"))
     }
 }
 
-/// How large a cluster is and where its ports lie.
+/// The size and the ports of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     port_base: u16,
@@ -139,10 +139,10 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// A layout whose ports exist and don't overlap.
+    /// Creates a layout whose ports are valid and don't overlap.
     ///
     /// # Errors
-    /// A sentence for the user.
+    /// When a number is out of range. The error is a sentence for the user.
     pub(crate) fn new(port_base: u16, journals: u16, replicas: u16, cells: u16) -> Result<Self, String> {
         if journals == 0 || journals > JOURNALS_MAX || journals.is_multiple_of(2) {
             return Err(format!(
@@ -173,10 +173,10 @@ impl Layout {
         })
     }
 
-    /// The same nodes with several masters, each with its own journal, cells and replicas.
+    /// Returns this layout with several masters, each with its own journal, cells and replicas.
     ///
     /// # Errors
-    /// A sentence for the user.
+    /// When a number is out of range. The error is a sentence for the user.
     pub(crate) fn with_masters(self, masters: u16) -> Result<Self, String> {
         if masters == 0 || masters > MASTERS_MAX {
             return Err(format!("--masters must be 1 to {MASTERS_MAX}, not {masters}"));
@@ -196,17 +196,16 @@ impl Layout {
         Ok(Layout { masters, ..self })
     }
 
-    /// The first port.
     pub(crate) fn port_base(&self) -> u16 {
         self.port_base
     }
 
-    /// How many journal nodes there are.
+    /// Returns the number of journal nodes.
     pub(crate) fn journals(&self) -> u16 {
         self.journals
     }
 
-    /// All components, in the order in which they are listed.
+    /// Returns all components in display order.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let part = |kind: Kind, i: u16, port: u16, metrics: Option<u16>, cell: Option<u16>| Part {
             name: format!("{}-{}", kind.word(), i + 1),
@@ -234,7 +233,7 @@ impl Layout {
     }
 }
 
-/// The distances from the base of a cell's proxy, master and replay. Cells count from 0 here.
+/// Returns the port distances from the base for a cell's proxy, master and replay. Cells count from 0 here.
 fn cell_ports(cell: u16) -> [u16; 3] {
     match cell.checked_sub(CELLS_MAX) {
         None => [10 * cell, 201 + cell, PORT_SPAN + cell],
@@ -242,16 +241,16 @@ fn cell_ports(cell: u16) -> [u16; 3] {
     }
 }
 
-/// The journal of a master, counted from 0: `default`, `shard-2`, `shard-3` and so on.
+/// Returns the journal of a master, counted from 0: `default`, `shard-2`, `shard-3` and so on.
 fn journal_of(master: u16) -> JournalName {
     let named = JournalName::parse(&format!("shard-{}", master + 1)).ok();
     named.filter(|_| master > 0).unwrap_or_default()
 }
 
-/// The component that the user means by `name`: its name, or its kind if there is only one of it.
+/// Finds a component by its name, or by its kind if that kind has only one component.
 ///
 /// # Errors
-/// A sentence that lists the names there are.
+/// When none matches. The error lists the existing names.
 pub(crate) fn find(parts: &[Part], name: &str) -> Result<usize, String> {
     if let Some(at) = parts.iter().position(|p| p.name == name) {
         return Ok(at);
@@ -267,7 +266,7 @@ pub(crate) fn find(parts: &[Part], name: &str) -> Result<usize, String> {
     ))
 }
 
-/// Addresses of the journal nodes.
+/// Returns the addresses of the journal nodes.
 pub(crate) fn endpoints(parts: &[Part]) -> Vec<String> {
     parts
         .iter()

@@ -1,7 +1,7 @@
-//! What a supervisor that was killed left running: found, and ended in order.
+//! Finds the processes that a killed supervisor left running, and stops them in order.
 //!
-//! A component's process is known by `DIR/NAME/pid`, or, if the supervisor died before it wrote that, by the folder
-//! that it works in. Nothing else is ever ended: see [`proc::is_alive`].
+//! `DIR/NAME/pid` identifies a component's process. If the supervisor died before it wrote that file, the working directory identifies it.
+//! No other process is ever stopped: see [`proc::is_alive`].
 
 use super::core::grace;
 use super::layout::Kind;
@@ -15,9 +15,9 @@ use redoubt_env::files::Files;
 use std::path::Path;
 use std::time::Duration;
 
-/// How often is looked whether a process is gone; it is nobody's child here, so nobody tells.
+/// The interval at which a process is polled. It is not a child of this process, so its exit is not reported.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long a killed process may take to be gone.
+/// How long a killed process may take to exit.
 const KILL_WAIT: Duration = Duration::from_secs(10);
 
 /// A component that still runs.
@@ -29,7 +29,7 @@ pub(crate) struct Leftover {
     identity: Identity,
 }
 
-/// All components of `paths` that run.
+/// Returns all components under `paths` that are running.
 ///
 /// # Errors
 /// When DIR can't be read.
@@ -51,11 +51,11 @@ pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Leftover>, Fa
     Ok(found)
 }
 
-/// A process that works in `folder` and is called like the component: a redis-server, or one of ours whose
-/// arguments hold the component's name.
+/// Finds a process whose working directory is `folder` and that matches the component. It must be a redis-server, or a Redoubt program
+/// whose arguments include the component's name.
 fn unrecorded(files: &dyn Files, folder: &Path, name: &str, kind: Kind) -> Option<Identity> {
     proc::pids(files).into_iter().find_map(|pid| {
-        // First what costs least: most processes are somewhere else.
+        // Do the cheapest check first: most processes have another working directory.
         if proc::working_directory(pid)? != folder {
             return None;
         }
@@ -74,10 +74,10 @@ fn unrecorded(files: &dyn Files, folder: &Path, name: &str, kind: Kind) -> Optio
     })
 }
 
-/// Ends all of them, kind after kind, each with a bounded wait before it is killed. `say` is told of each.
+/// Stops all `leftovers` kind by kind, and kills those that don't exit in time. Reports each to `say`.
 ///
 /// # Errors
-/// When one does not even end when it is killed.
+/// When a process survives `SIGKILL`.
 pub(crate) async fn end(
     env: &Env,
     paths: &Paths,

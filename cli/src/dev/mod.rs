@@ -1,8 +1,8 @@
-//! `redoubt dev`: whole clusters on one machine.
+//! `redoubt dev`: runs a whole cluster on one machine.
 //!
-//! In the order of a cluster's life: [`up`] prepares a directory, [`supervisor`] runs the components that [`layout`]
-//! lists by the decisions of [`core`] (`busy` helps a server to end), [`control`] lets other processes ask it for something, and [`leftovers`] ends
-//! what a killed one left behind.
+//! [`up`] prepares a directory. [`supervisor`] runs the components that [`layout`] lists, and [`core`] makes its decisions. `busy` ends a
+//! script that keeps a server from stopping. [`control`] carries requests from other processes, and [`leftovers`] stops the processes that
+//! a killed supervisor left behind.
 
 mod busy;
 mod children;
@@ -31,13 +31,13 @@ use redoubt_env::files::DirLock;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a supervisor that has ended everything may take to be gone.
+/// How long a supervisor may take to exit after it has stopped all components.
 const GONE_WAIT: Duration = Duration::from_secs(5);
 
-/// `dev start NAME`.
+/// Runs `dev start NAME`.
 ///
 /// # Errors
-/// When no cluster runs in `dir`, or it can't be done.
+/// When no cluster runs in `dir`, or the supervisor can't start the component.
 pub(crate) async fn start(dir: &Path, name: &str) -> Result<(), Failure> {
     ask(
         dir,
@@ -48,10 +48,10 @@ pub(crate) async fn start(dir: &Path, name: &str) -> Result<(), Failure> {
     .await
 }
 
-/// `dev stop NAME`.
+/// Runs `dev stop NAME`.
 ///
 /// # Errors
-/// When no cluster runs in `dir`, or it can't be done.
+/// When no cluster runs in `dir`, or the supervisor can't stop the component.
 pub(crate) async fn stop(dir: &Path, name: &str) -> Result<(), Failure> {
     ask(
         dir,
@@ -88,10 +88,10 @@ fn existing(dir: &Path) -> Result<Paths, Failure> {
     Ok(Paths::new(dir))
 }
 
-/// `dev down`: returns once the supervisor is gone, or, where there is none, once what it left behind has ended.
+/// Runs `dev down`. Returns once the supervisor has exited or, without a supervisor, once its leftover processes have exited.
 ///
 /// # Errors
-/// When something can't be ended.
+/// When a process can't be stopped.
 pub(crate) async fn down(env: &Env, dir: &Path) -> Result<(), Failure> {
     if !dir.exists() {
         output::line(&format!("nothing runs in {}", dir.display()));
@@ -117,7 +117,7 @@ pub(crate) async fn down(env: &Env, dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The lock of a supervisor that is about to be gone.
+/// Takes the directory's lock, and waits briefly if an exiting supervisor still holds it.
 async fn lock_soon(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure> {
     let until = env.now().plus(GONE_WAIT);
     loop {

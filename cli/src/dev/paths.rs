@@ -1,56 +1,55 @@
-//! Where everything lies under DIR.
+//! The paths of the files under DIR.
 
 use super::layout::{Kind, Part};
 use std::path::{Path, PathBuf};
 
-/// The directory of a cluster on one machine, absolute.
+/// The absolute directory of a cluster on one machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Paths {
     dir: PathBuf,
 }
 
 impl Paths {
-    /// Everything lies under `dir`.
     pub(crate) fn new(dir: PathBuf) -> Self {
         Paths { dir }
     }
 
-    /// DIR itself.
+    /// Returns DIR itself.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Certificates for the journal's nodes, and for who speaks to them.
+    /// Returns the folder with the certificates of the journal nodes and their clients.
     pub(crate) fn tls(&self) -> PathBuf {
         self.dir.join("tls")
     }
 
-    /// What runs, for tools.
+    /// Returns the file that lists the components for other tools.
     pub(crate) fn cluster(&self) -> PathBuf {
         self.dir.join(super::cluster::FILE)
     }
 
-    /// Ports and number of journal nodes that the cluster was made with.
+    /// Returns the file that records the cluster's ports and its number of journal nodes.
     pub(crate) fn layout(&self) -> PathBuf {
         self.dir.join("layout.json")
     }
 
-    /// Held by the supervisor; its content is the supervisor's pid.
+    /// Returns the lock file. The supervisor holds it, and it contains the supervisor's pid.
     pub(crate) fn lock(&self) -> PathBuf {
         self.dir.join("LOCK")
     }
 
-    /// The folder of a component.
+    /// Returns the folder of a component.
     pub(crate) fn component(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    /// The data directory of a journal node. A node formats an empty one only, so nothing of ours may lie in it.
+    /// Returns the data directory of a journal node. A node formats only an empty directory, so no other file may be put there.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.component(name).join("data")
     }
 
-    /// Its log.
+    /// Returns the log of a component.
     pub(crate) fn log(&self, part: &Part) -> PathBuf {
         let file = if part.kind.is_server() {
             "redis.log".to_owned()
@@ -60,13 +59,13 @@ impl Paths {
         self.component(&part.name).join(file)
     }
 
-    /// The process that was started last for the component called `name`.
+    /// Returns the file that identifies the latest process of the component `name`.
     pub(crate) fn pid(&self, name: &str) -> PathBuf {
         self.component(name).join("pid")
     }
 }
 
-/// Whether a folder of DIR can be a component's, going by its name.
+/// Returns the kind of component that a folder's name indicates, if any.
 pub(crate) fn kind_of(name: &str) -> Option<Kind> {
     let (word, number) = name.rsplit_once('-')?;
     number.parse::<u16>().ok()?;

@@ -1,4 +1,4 @@
-//! Whether the ports are free, and who has one that is not.
+//! Checks that the ports are free, and finds the process that holds a port.
 
 use super::layout::Part;
 use super::proc;
@@ -12,10 +12,10 @@ use std::path::Path;
 /// State of a listening socket in /proc/net/tcp.
 const LISTEN: &str = "0A";
 
-/// Checks that every component's port can be listened on.
+/// Checks that every component's ports are free.
 ///
 /// # Errors
-/// When one can't; the sentence names it, and the process that has it if that can be found out.
+/// When a port can't be bound. The error names the port and, if possible, the process that holds it.
 pub(crate) async fn check_free(env: &Env, parts: &[Part]) -> Result<(), Failure> {
     for part in parts {
         for port in [Some(part.port), part.metrics_port].into_iter().flatten() {
@@ -27,7 +27,7 @@ pub(crate) async fn check_free(env: &Env, parts: &[Part]) -> Result<(), Failure>
 
 async fn check_one(env: &Env, name: &str, port: u16) -> Result<(), Failure> {
     let address = format!("127.0.0.1:{port}");
-    // The listener is closed again at once; nobody connects to a port that nothing was said about.
+    // The listener is closed at once. No client knows the port yet, so none connects.
     match env.net().listen(&address).await {
         Ok(_) => Ok(()),
         Err(e) if e.kind() == io::ErrorKind::AddrInUse => {
@@ -42,8 +42,8 @@ async fn check_one(env: &Env, name: &str, port: u16) -> Result<(), Failure> {
     }
 }
 
-/// A warning when a port lies where the system takes the ports of outgoing connections from: while a component is
-/// down, some connection may get its port.
+/// Returns a warning if a port lies in the system's ephemeral range. An outgoing connection could take that port while the component is
+/// down.
 pub(crate) fn warning(files: &dyn Files, parts: &[Part]) -> Option<String> {
     let range = plain_files::read(files, Path::new("/proc/sys/net/ipv4/ip_local_port_range")).ok()?;
     let range = String::from_utf8_lossy(&range);
@@ -59,7 +59,7 @@ pub(crate) fn warning(files: &dyn Files, parts: &[Part]) -> Option<String> {
     ))
 }
 
-/// The process that listens on `port`, as `process PID (COMMAND LINE)`.
+/// Returns the process that listens on `port`, as `process PID (COMMAND LINE)`.
 fn holder(files: &dyn Files, port: u16) -> Option<String> {
     let socket = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
         let content = plain_files::read(files, Path::new(table)).ok()?;
@@ -88,8 +88,8 @@ fn has_open(pid: u32, link: &str) -> bool {
     })
 }
 
-/// The inode of the socket that listens on `port`, from the text of /proc/net/tcp: the 2nd field is the local
-/// address as hexadecimal `IP:PORT`, the 4th the state, the 10th the inode.
+/// Finds the inode of the socket that listens on `port` in the text of /proc/net/tcp. Field 2 is the local address as hexadecimal
+/// `IP:PORT`, field 4 is the state, and field 10 is the inode.
 fn listening_inode(table: &str, port: u16) -> Option<u64> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<_> = line.split_ascii_whitespace().collect();

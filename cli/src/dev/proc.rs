@@ -1,7 +1,7 @@
-//! Processes as the kernel shows them in /proc, and signals to them.
+//! Inspects processes through /proc, and sends them signals.
 //!
-//! Decides whether a process is the one that was started earlier. A pid alone says nothing, since pids are used again:
-//! the time at which the process started, in this boot of the machine, is compared too, and what program it is.
+//! It decides whether a process is the same one that was started earlier. Pids are reused, so it also compares the start time, the
+//! machine's boot id and the program.
 
 use crate::plain_files;
 use redoubt_env::files::Files;
@@ -9,20 +9,20 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// What identifies a process for as long as this machine exists.
+/// The values that identify a process on this machine, even across reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// The process, also its process group.
+    /// The id of the process and of its process group.
     pub(crate) pid: u32,
-    /// When it started, in clock ticks since boot (field 22 of /proc/PID/stat).
+    /// Its start time in clock ticks since boot (field 22 of /proc/PID/stat).
     pub(crate) start_ticks: u64,
-    /// The boot of the machine that the ticks count from.
+    /// The boot from which the ticks count.
     pub(crate) boot_id: String,
-    /// File name of its program.
+    /// The file name of its program.
     pub(crate) program: String,
 }
 
-/// What /proc/PID/stat says.
+/// The fields of /proc/PID/stat that are used here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     state: char,
@@ -30,13 +30,13 @@ struct Stat {
     start_ticks: u64,
 }
 
-/// In a process' flags: it is on its way out (PF_EXITING in the kernel's include/linux/sched.h).
+/// The flag of a process that is exiting (PF_EXITING in the kernel's include/linux/sched.h).
 const EXITING: u64 = 0x4;
 /// SIGKILL in the masks of pending signals in /proc/PID/status.
 const KILL_PENDING: u64 = 1 << 8;
 
-/// Parses /proc/PID/stat. The second field is the program's name in parentheses and may itself hold spaces and
-/// parentheses: what counts begins behind the *last* one.
+/// Parses /proc/PID/stat. The second field is the program's name in parentheses. It may itself contain spaces and parentheses, so the other
+/// fields begin after the *last* parenthesis.
 fn parse_stat(text: &str) -> Option<Stat> {
     let (_, fields) = text.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace();
@@ -51,8 +51,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
     })
 }
 
-/// Whether a process with these arguments runs the program called `program`. Its own name comes first, but for
-/// a script the interpreter's does.
+/// Whether a process with these arguments runs `program`. The program is the first argument, or the second if it is a script.
 fn runs(arguments: &[String], program: &str) -> bool {
     arguments
         .iter()
@@ -67,12 +66,12 @@ fn proc_file(pid: u32, name: &str) -> PathBuf {
 fn stat(files: &dyn Files, pid: u32) -> Option<Stat> {
     let content = plain_files::read(files, &proc_file(pid, "stat")).ok()?;
     let stat = parse_stat(&String::from_utf8_lossy(&content))?;
-    // A zombie has ended; only its parent has not asked how.
+    // A zombie has exited, and only waits for its parent to reap it.
     (!matches!(stat.state, 'Z' | 'X')).then_some(stat)
 }
 
-/// The arguments of a process, its program's name first; empty when there is no such process. A server may have
-/// replaced them by a title, which then is split at its spaces.
+/// Returns the arguments of a process, starting with the program, or none if the process doesn't exist. A server may have replaced them
+/// with a title, which is then split at spaces.
 pub(crate) fn arguments(files: &dyn Files, pid: u32) -> Vec<String> {
     let content = plain_files::read(files, &proc_file(pid, "cmdline")).unwrap_or_default();
     let text = String::from_utf8_lossy(&content);
@@ -84,24 +83,23 @@ pub(crate) fn arguments(files: &dyn Files, pid: u32) -> Vec<String> {
         .collect()
 }
 
-/// The directory that a process works in, if we may know.
+/// Returns the working directory of a process, if it can be read.
 pub(crate) fn working_directory(pid: u32) -> Option<PathBuf> {
     std::fs::read_link(proc_file(pid, "cwd")).ok()
 }
 
-/// All processes.
+/// Returns the pids of all processes.
 pub(crate) fn pids(files: &dyn Files) -> Vec<u32> {
     let names = files.list(Path::new("/proc")).unwrap_or_default();
     names.iter().filter_map(|n| n.parse().ok()).collect()
 }
 
-/// Which boot of the machine this is.
 fn boot_id(files: &dyn Files) -> String {
     let content = plain_files::read(files, Path::new("/proc/sys/kernel/random/boot_id")).unwrap_or_default();
     String::from_utf8_lossy(&content).trim().to_owned()
 }
 
-/// The identity of the process `pid` that runs `program`; `None` if there is no such process.
+/// Returns the identity of the process `pid` that runs `program`, or `None` if the process doesn't exist.
 pub(crate) fn identify(files: &dyn Files, pid: u32, program: &str) -> Option<Identity> {
     let Stat { start_ticks, .. } = stat(files, pid)?;
     Some(Identity {
@@ -112,15 +110,14 @@ pub(crate) fn identify(files: &dyn Files, pid: u32, program: &str) -> Option<Ide
     })
 }
 
-/// Whether the process of that identity still runs. False for another process that got its pid.
+/// Whether the process with this identity still runs. Another process that reuses its pid does not count.
 pub(crate) fn is_alive(files: &dyn Files, identity: &Identity) -> bool {
     stat(files, identity.pid).is_some_and(|s| s.start_ticks == identity.start_ticks)
         && boot_id(files) == identity.boot_id
         && runs(&arguments(files, identity.pid), &identity.program)
 }
 
-/// Whether a child that was not reaped yet is gone or was killed: it may take its time until what it writes is
-/// written, and does nothing any more.
+/// Whether an unreaped child has exited or was killed. A killed process may linger until its pending writes finish, but does no more work.
 pub(crate) fn is_dying(files: &dyn Files, pid: u32) -> bool {
     let Some(stat) = stat(files, pid) else {
         return true;
@@ -129,7 +126,7 @@ pub(crate) fn is_dying(files: &dyn Files, pid: u32) -> bool {
     stat.flags & EXITING != 0 || kill_is_pending(&String::from_utf8_lossy(&status))
 }
 
-/// Whether /proc/PID/status tells of a SIGKILL that was sent, to the thread or to the process.
+/// Whether /proc/PID/status shows a pending SIGKILL for the thread or the process.
 fn kill_is_pending(status: &str) -> bool {
     status
         .lines()
@@ -141,14 +138,14 @@ fn kill_is_pending(status: &str) -> bool {
         .any(|mask| mask & KILL_PENDING != 0)
 }
 
-/// Asks a process to end (SIGTERM). One that is gone already is none of our business.
+/// Sends SIGTERM to a process. Ignores a process that has already exited.
 pub(crate) fn terminate(pid: u32) {
     if let Some(pid) = to_pid(pid) {
         let _ = kill_process(pid, Signal::TERM);
     }
 }
 
-/// Ends a process and whatever it forked, at once (SIGKILL to its process group).
+/// Kills a process and its forks by sending SIGKILL to its process group.
 pub(crate) fn kill_group(pid: u32) {
     if let Some(pid) = to_pid(pid) {
         let _ = kill_process_group(pid, Signal::KILL);
@@ -156,7 +153,7 @@ pub(crate) fn kill_group(pid: u32) {
 }
 
 fn to_pid(pid: u32) -> Option<Pid> {
-    // Pid 1 and a group 1 are never ours, and 0 would mean our own group.
+    // Pid 1 and process group 1 are never components, and 0 would mean this process's own group.
     i32::try_from(pid).ok().filter(|p| *p > 1).and_then(Pid::from_raw)
 }
 

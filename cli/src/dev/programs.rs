@@ -1,4 +1,4 @@
-//! Which programs a cluster consists of, and how each is called.
+//! Finds the programs of a cluster and builds their command lines.
 
 use super::layout::{Kind, Part, endpoints};
 use super::paths::Paths;
@@ -6,34 +6,32 @@ use crate::failure::Failure;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// The oldest redis-server that is supported.
+/// The oldest supported major version of redis-server.
 const REDIS_MAJOR_MIN: u32 = 7;
 
-/// Where the programs are.
+/// The paths of the programs.
 #[derive(Clone, Debug)]
 pub(crate) struct Programs {
     journal: PathBuf,
     proxy: PathBuf,
     replay: PathBuf,
     server: PathBuf,
-    /// Further arguments, for all components of a kind.
+    /// Extra arguments for all components of a kind.
     more: Vec<(Kind, OsString)>,
 }
 
 /// One program with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
-    /// Path of the program.
     pub(crate) program: PathBuf,
-    /// Its arguments.
     pub(crate) args: Vec<OsString>,
 }
 
 impl Programs {
-    /// Finds Redoubt's own programs beside the running one, and a supported redis-server.
+    /// Finds Redoubt's programs next to the running one, and a supported redis-server.
     ///
     /// # Errors
-    /// When one is missing or too old; the sentence says what to do.
+    /// When a program is missing or too old. The error says what to do.
     pub(crate) async fn find(
         server: Option<&Path>,
         more: Vec<(Kind, OsString)>,
@@ -51,7 +49,7 @@ impl Programs {
             )))
         };
         let server = match server {
-            // Servers are started in directories of their own. A bare name is looked for on the PATH.
+            // Servers start in their own directories, so the path must be absolute. A bare name is looked up on the PATH.
             Some(path) if path.components().count() > 1 => std::path::absolute(path)
                 .map_err(|e| Failure::io(format_args!("find {}", path.display()), &e))?,
             Some(path) => path.to_owned(),
@@ -72,16 +70,16 @@ impl Programs {
         })
     }
 
-    /// With further arguments for all components of a kind, before those that a person gave.
+    /// Adds arguments for all components of a kind. They precede the user's arguments.
     pub(crate) fn with(mut self, kind: Kind, args: Vec<OsString>) -> Programs {
         let args = args.into_iter().map(|arg| (kind, arg));
         self.more.splice(0..0, args);
         self
     }
 
-    /// The call that starts `part`.
+    /// Returns the command line that starts `part`.
     pub(crate) fn call(&self, part: &Part, all: &[Part], paths: &Paths) -> Call {
-        // Of its own cell.
+        // The address of a component in the same cell.
         let one = |kind: Kind| {
             all.iter()
                 .find(|p| p.kind == kind && p.cell == part.cell)
@@ -152,9 +150,11 @@ impl Programs {
     }
 }
 
-/// Everything stands on the command line, so that CONFIG REWRITE has no file to change: a server that boots is always
-/// a replica of its replay. RDB saves stay as Redis has them by default; the journal is the append-only file. A replica that
-/// passed over a command of the journal would differ from then on without a word: it ends instead, and its log tells (H17).
+/// Returns a server's arguments. All settings are on the command line, so CONFIG REWRITE has no file to change, and a server always boots
+/// as a replica of its replay.
+///
+/// RDB saves keep Redis' defaults, and the journal replaces the append-only file. A replica that skipped a command of the journal would
+/// diverge silently, so it is configured to exit and log the error (H17).
 fn server_args(part: &Part, replay: &str, paths: &Paths) -> Vec<OsString> {
     let (replay_host, replay_port) = replay.split_once(':').unwrap_or(("127.0.0.1", ""));
     let mut args: Vec<OsString> = [
@@ -182,7 +182,7 @@ fn server_args(part: &Part, replay: &str, paths: &Paths) -> Vec<OsString> {
     args
 }
 
-/// The first `name` on the PATH.
+/// Returns the first `name` on the PATH.
 fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)
@@ -190,7 +190,7 @@ fn on_path(name: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Asks a server for its version.
+/// Checks that the server's version is supported.
 async fn check_server(server: &Path) -> Result<(), Failure> {
     let output = tokio::process::Command::new(server)
         .arg("--version")
@@ -215,7 +215,7 @@ async fn check_server(server: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Major and minor version from `Redis server v=7.0.15 sha=…` (Valkey says `Valkey server v=…`).
+/// Parses the major and minor version from `Redis server v=7.0.15 sha=…` (Valkey prints `Valkey server v=…`).
 fn redis_version(text: &str) -> Option<(u32, u32)> {
     let version = text
         .split_ascii_whitespace()

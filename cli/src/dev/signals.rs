@@ -1,9 +1,9 @@
-//! Ctrl-C and its kin.
+//! Receives the signals that stop the cluster.
 
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signals that ask for the end: SIGINT (Ctrl-C), SIGTERM, and SIGHUP (the terminal was closed).
+/// The signals that request a shutdown: SIGINT (Ctrl-C), SIGTERM, and SIGHUP (the terminal was closed).
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -11,10 +11,10 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// From here on none of them ends the process by itself.
+    /// Installs the handlers. From then on, these signals no longer terminate the process.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When a handler can't be installed.
     pub(crate) fn listen() -> io::Result<Signals> {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
@@ -23,7 +23,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next one. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! From the first journal node to a healthy cluster: what runs beside the supervisor's loop until then.
+//! The startup task. It runs beside the supervisor's loop, bootstraps the journal and waits until the cluster is healthy.
 
 use super::health::{Doctor, Health};
 use crate::failure::Failure;
@@ -16,36 +16,36 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Pause between two examinations: everything should be up within a second or two.
+/// The pause between health checks. Startup should take only a second or two.
 const EXAMINE_EVERY: Duration = Duration::from_millis(100);
-/// How often is said what is being waited for.
+/// The interval between messages about components that are not ready.
 const SAY_EVERY: Duration = Duration::from_secs(3);
-/// How long servers are held back until the replay listens: they try again only once a second.
+/// How long the servers' start waits for the replay to listen. A server retries a failed connection only once a second.
 const REPLAY_WAIT: Duration = Duration::from_secs(2);
-/// Lines of a log that are shown, and bytes that are searched for them.
+/// The number of log lines that are shown, and the number of bytes that are searched for them.
 const LOG_LINES: usize = 15;
 const LOG_BYTES: usize = 8 * 1024;
 
-/// What the supervisor is told.
+/// A message from a background task to the supervisor.
 pub(crate) enum Note {
-    /// The journal is a cluster.
+    /// The journal nodes have formed a cluster.
     Bootstrapped,
-    /// The replay can be connected to.
+    /// The replay accepts connections.
     ReplayListens,
     /// Everything is healthy.
     Healthy(Vec<Health>),
     /// Not everything was healthy in time.
     Late(Vec<Health>),
-    /// It can't become healthy.
+    /// The cluster can't become healthy.
     Failed(Failure),
-    /// The replicas have all that the journal has.
+    /// The replicas have reached the journal's tail.
     ReplicasHaveAll,
 }
 
-/// Bootstraps the journal, then waits until everything is healthy, for `timeout` at most.
+/// Bootstraps the journal, and waits at most `timeout` until everything is healthy.
 pub(crate) async fn start(env: Env, doctor: Doctor, timeout: Duration, notes: mpsc::Sender<Note>) {
     let until = env.now().plus(timeout);
-    // A send fails only when the supervisor has gone, and this task with it.
+    // A send fails only if the supervisor is gone, which also ends this task.
     let bootstrapped = with_a_word(
         &env,
         "waiting for the journal nodes",
@@ -85,7 +85,7 @@ async fn create_journals(env: &Env, doctor: &Doctor, until: BootTime) -> Result<
     Ok(())
 }
 
-/// Does `work`, and says every few seconds that it is still at it.
+/// Runs `work`, and prints `what` every few seconds until it finishes.
 async fn with_a_word<F: Future>(env: &Env, what: &str, work: F) -> F::Output {
     let mut work = pin!(work);
     loop {
@@ -128,14 +128,14 @@ async fn until_healthy(env: &Env, doctor: &Doctor, until: BootTime) -> Note {
     }
 }
 
-/// Which components were said to be healthy.
+/// The components that were already reported as healthy.
 #[derive(Default)]
 struct Progress {
     said: BTreeSet<usize>,
 }
 
 impl Progress {
-    /// Those that are healthy for the first time, and what they do.
+    /// Returns the components that are healthy for the first time, with their states.
     fn newly_healthy<'a>(&mut self, health: &'a [Health]) -> Vec<(usize, &'a str)> {
         let healthy = health
             .iter()
@@ -145,7 +145,7 @@ impl Progress {
     }
 }
 
-/// The last lines of a log, indented; a sentence instead if it can't be read.
+/// Returns the last lines of a log, indented, or a sentence that says why it can't be read.
 pub(crate) fn last_lines(files: &dyn Files, path: &Path) -> String {
     let text = match plain_files::read_end(files, path, LOG_BYTES) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),

@@ -1,7 +1,7 @@
-//! The supervisor's shell: does what [`super::core`] decides, and tells it what came of it.
+//! The supervisor's shell. It performs the actions of [`super::core`] and reports the results back.
 //!
-//! One task owns everything: children, control requests, signals and timers come together in its loop, so no two
-//! decisions can overlap. What takes long (bootstrap, health) runs beside it and only sends notes.
+//! One task owns all state. Its loop handles children, control requests, signals and timers, so no two decisions overlap. Slow work
+//! (bootstrap, health checks) runs in other tasks, which only send notes.
 
 use super::busy;
 use super::children::Children;
@@ -25,20 +25,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Notes that wait for the supervisor at most.
+/// The maximum number of queued notes.
 const NOTES_MAX: usize = 16;
 
-/// What is supervised, and how.
+/// The components to supervise, and their settings.
 pub(crate) struct Setup {
-    /// The components.
     pub(crate) parts: Vec<Part>,
-    /// Where everything lies.
     pub(crate) paths: Paths,
-    /// The programs.
     pub(crate) programs: Programs,
-    /// What happens when one dies.
+    /// The policy for a component that dies.
     pub(crate) restart: Restart,
-    /// How long everything may take to be healthy.
+    /// The time limit for the cluster to become healthy.
     pub(crate) timeout: Duration,
 }
 
@@ -52,20 +49,20 @@ pub(crate) struct Supervisor {
     voice: Voice,
     doctor: Doctor,
     clients: BTreeMap<Ticket, Client>,
-    /// Those who asked for the end.
+    /// The clients that requested the shutdown.
     ending: Vec<Client>,
     next_ticket: u64,
     notes: mpsc::Receiver<Note>,
     notes_sender: mpsc::Sender<Note>,
-    /// What runs beside the loop; dropped when it is not wanted any more.
+    /// The background task. Dropping it cancels it.
     beside: Option<Task<()>>,
-    /// What ends scripts of servers that are to end.
+    /// The tasks that end the scripts of servers that are stopping.
     freeing: Vec<Task<()>>,
     started_at: BootTime,
     failure: Option<Failure>,
 }
 
-/// What the loop woke up for.
+/// The reason that the loop woke up.
 enum Wake {
     Exited(usize, String),
     Note(Note),
@@ -75,7 +72,7 @@ enum Wake {
 }
 
 impl Supervisor {
-    /// A cluster of which nothing runs yet. DIR is locked, and `control` listens in it.
+    /// Creates a supervisor without starting anything. DIR must be locked, and `control` must listen in it.
     pub(crate) fn new(env: Env, setup: Setup, output: Output, control: Control) -> Self {
         let (notes_sender, notes) = mpsc::channel(NOTES_MAX);
         Supervisor {
@@ -98,10 +95,10 @@ impl Supervisor {
         }
     }
 
-    /// Runs it until everything has ended.
+    /// Runs the cluster until all components have stopped.
     ///
     /// # Errors
-    /// When it could not be started, was not healthy in time, or was killed.
+    /// When the cluster can't start, is not healthy in time, or is killed.
     pub(crate) async fn run(mut self, mut signals: Signals) -> Result<(), Failure> {
         self.voice.note(&format!(
             "starting a cluster in {}",
@@ -159,7 +156,7 @@ impl Supervisor {
         match wake {
             Wake::Exited(part, how) => {
                 let record = self.setup.paths.pid(&self.setup.parts[part].name);
-                // One that stays is found to be outdated later.
+                // If the file stays, it is later recognized as stale.
                 drop(plain_files::remove(self.env.files().as_ref(), &record));
                 self.handle(Event::Exited { part, how }).await
             }
@@ -233,7 +230,7 @@ impl Supervisor {
         self.end("stopping what was started").await
     }
 
-    /// Says a failure now, since ending everything takes a while, and remembers that there was one.
+    /// Records a failure and prints it at once, because the shutdown takes a while.
     fn failed(&mut self, failure: &Failure) {
         self.voice.note(&format!("redoubt: {failure}"));
         self.failure = Some(failure.with_message("the cluster was stopped for the reason given above"));
@@ -247,7 +244,7 @@ impl Supervisor {
         self.handle(Event::End).await
     }
 
-    /// Gives an event to the core and does what it says; returns whether everything has ended.
+    /// Passes an event to the core and performs its actions. Returns whether all components have stopped.
     async fn handle(&mut self, event: Event) -> bool {
         let mut events = VecDeque::from([event]);
         let mut finished = false;
@@ -300,7 +297,7 @@ impl Supervisor {
         }
     }
 
-    /// Sees to it that a server which was asked to end comes to hear that.
+    /// Ends any script that would keep a server from handling its stop signal.
     fn free(&mut self, part: usize) {
         let part = &self.setup.parts[part];
         if part.kind.is_server() && !planted::on("busy_servers_are_waited_for") {
@@ -313,7 +310,7 @@ impl Supervisor {
         let (doctor, notes) = (self.doctor.clone(), self.notes_sender.clone());
         self.beside = Some(self.env.spawn(async move {
             doctor.replicas_have_all().await;
-            // Nobody to tell means that everything has ended.
+            // A send fails only if the supervisor has finished.
             drop(notes.send(Note::ReplicasHaveAll).await);
         }));
     }
@@ -354,7 +351,7 @@ impl Supervisor {
             .healthy(&self.cluster(), health, &self.setup.paths, took);
     }
 
-    /// The end of a component's log, indented.
+    /// Returns the end of a component's log, indented.
     fn end_of_log(&self, part: usize) -> String {
         let path = self.setup.paths.log(&self.setup.parts[part]);
         let lines = starting::last_lines(self.env.files().as_ref(), &path);

@@ -1,8 +1,11 @@
-//! `redoubt dev up`: everything before the first component is started.
+//! `redoubt dev up`: the steps before the first component starts.
 //!
-//! In this order, and why: the programs are found before anything is touched; DIR is locked before anything in it is
-//! looked at; cluster.json goes before the processes it may speak of; what a killed supervisor left running
-//! ends before ports are judged, since it has them.
+//! The order matters:
+//! 1. Find the programs, before anything is changed.
+//! 2. Lock DIR, before anything in it is read.
+//! 3. Remove cluster.json, before the processes that it lists are stopped.
+//! 4. Stop the processes that a killed supervisor left, because they hold the ports.
+//! 5. Check the ports.
 
 use super::control::{self, Control};
 use super::core::Restart;
@@ -24,52 +27,52 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What `dev up` was asked for.
+/// The options of `dev up`.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// Where everything lies.
+    /// The cluster's directory.
     pub(crate) dir: PathBuf,
-    /// The first port; what DIR was made with when nothing is said.
+    /// The first port. It defaults to the value that DIR was created with.
     pub(crate) port_base: Option<u16>,
-    /// Journal nodes; what DIR was made with when nothing is said.
+    /// The number of journal nodes. It defaults to the value that DIR was created with.
     pub(crate) journals: Option<u16>,
-    /// Replicas.
+    /// The number of replicas of each master.
     pub(crate) replicas: u16,
-    /// Masters, each with a journal of its own.
+    /// The number of masters, each with its own journal.
     pub(crate) masters: u16,
-    /// Cells.
+    /// The number of cells of each master.
     pub(crate) cells: u16,
-    /// Whether the journal's nodes are spoken to over TLS.
+    /// Whether connections to the journal nodes use TLS.
     pub(crate) tls: bool,
-    /// What happens when a component dies.
+    /// The policy for a component that dies.
     pub(crate) restart: Restart,
-    /// How long everything may take to be healthy.
+    /// The time limit for the cluster to become healthy.
     pub(crate) timeout: Duration,
     /// The server's program.
     pub(crate) redis_server: Option<PathBuf>,
-    /// Further arguments for components.
+    /// Extra arguments for components.
     pub(crate) more: Vec<(Kind, OsString)>,
-    /// How to speak.
+    /// The output format.
     pub(crate) output: Output,
 }
 
-/// What DIR was made with. The journal's nodes know each other by their addresses from bootstrap on, so neither can
-/// be changed by another `dev up`.
+/// The settings that DIR was created with. A later `dev up` can't change them, because the journal nodes record each other's addresses at
+/// bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Made {
     port_base: u16,
     journals: u16,
 }
 
-/// Runs a cluster until it is asked to end.
+/// Runs a cluster until it is asked to stop.
 ///
 /// # Errors
-/// When it can't be started, is not healthy in time, or was killed.
+/// When the cluster can't start, is not healthy in time, or is killed.
 pub(crate) async fn up(env: &Env, options: Options) -> Result<(), Failure> {
     let programs = Programs::find(options.redis_server.as_deref(), options.more.clone()).await?;
     let mut env = env.clone();
     let paths = open(&env, &options.dir)?;
-    // From here on a Ctrl-C waits until everything can be ended in order.
+    // From here on, Ctrl-C is deferred until an orderly shutdown is possible.
     let signals = Signals::listen().map_err(|e| Failure::io("listen for signals", &e))?;
     let _lock = lock(&env, &paths)?;
     let programs = if options.tls {
@@ -82,7 +85,7 @@ pub(crate) async fn up(env: &Env, options: Options) -> Result<(), Failure> {
     result
 }
 
-/// Has the journal's nodes, and all who speak to them, do so over TLS: `programs`, and this process by `env`.
+/// Enables TLS for the journal nodes and their clients. It adds flags to `programs`, and changes `env` for this process.
 fn with_tls(env: &mut Env, paths: &Paths, programs: Programs) -> Result<Programs, Failure> {
     let own = certs::for_loopback(env, &paths.tls())?;
     *env = own
@@ -135,10 +138,10 @@ async fn under_lock(
         .await
 }
 
-/// Makes DIR if it is missing; returns it as an absolute path without links, which is what /proc shows too.
+/// Creates DIR if it is missing. Returns its absolute path without links, which is the form that /proc shows.
 ///
 /// # Errors
-/// What the operating system says.
+/// When DIR can't be created or resolved.
 pub(crate) fn open(env: &Env, dir: &Path) -> Result<Paths, Failure> {
     let failed =
         |e: io::Error| Failure::io(format_args!("use {} as a cluster's directory", dir.display()), &e);
@@ -146,10 +149,10 @@ pub(crate) fn open(env: &Env, dir: &Path) -> Result<Paths, Failure> {
     Ok(Paths::new(dir.canonicalize().map_err(failed)?))
 }
 
-/// Locks DIR, and writes our pid into the lock's file for those who find it locked.
+/// Locks DIR, and writes this process's pid into the lock file so that others can name the holder.
 ///
 /// # Errors
-/// When another process has it; the sentence names its pid.
+/// When another process holds the lock. The error names its pid.
 pub(crate) fn lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure> {
     let files = env.files().as_ref();
     let dir = paths.dir().display();
@@ -176,13 +179,13 @@ pub(crate) fn lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure
 /// Removes cluster.json.
 ///
 /// # Errors
-/// What the operating system says.
+/// When the file exists and can't be removed.
 pub(crate) fn remove_cluster_file(files: &dyn Files, paths: &Paths) -> Result<(), Failure> {
     let path = paths.cluster();
     plain_files::remove(files, &path).map_err(|e| Failure::io(format_args!("remove {}", path.display()), &e))
 }
 
-/// The layout that DIR was made with, or the one asked for if DIR is new; then it is recorded.
+/// Returns the layout that DIR was created with. For a new DIR, records and returns the requested layout.
 fn agreed_layout(files: &dyn Files, paths: &Paths, options: &Options) -> Result<Layout, Failure> {
     let path = paths.layout();
     let failed = |e: io::Error| Failure::io(format_args!("use {}", path.display()), &e);

@@ -1,6 +1,6 @@
-//! What `dev up` says: lines and a table for people, or a line of JSON each for programs.
+//! Prints the output of `dev up`: text and a table for people, or lines of JSON for programs.
 //!
-//! What was asked for goes to stdout (health, and what happens after it), everything on the way there to stderr.
+//! Results go to stdout: the cluster's health, and the events after it. Progress messages go to stderr.
 
 use super::cluster::Cluster;
 use super::core::News;
@@ -27,14 +27,13 @@ struct EventLine<'a> {
     message: &'a str,
 }
 
-/// Says things in one of the two ways.
+/// Prints messages in the chosen output format.
 pub(crate) struct Voice {
     output: Output,
     parts: Vec<Part>,
 }
 
 impl Voice {
-    /// Speaks about `parts`.
     pub(crate) fn new(output: Output, parts: &[Part]) -> Self {
         Voice {
             output,
@@ -42,12 +41,12 @@ impl Voice {
         }
     }
 
-    /// On the way: to stderr, whatever the output is.
+    /// Prints a progress message to stderr, in either output format.
     pub(crate) fn note(&self, text: &str) {
         output::note(text);
     }
 
-    /// Everything is healthy.
+    /// Reports that everything is healthy.
     pub(crate) fn healthy(&self, cluster: &Cluster, health: &[Health], paths: &Paths, took: Duration) {
         match self.output {
             Output::Json => output::line(&cluster.to_json()),
@@ -117,7 +116,7 @@ impl Voice {
         lines.join("\n")
     }
 
-    /// Something happened.
+    /// Reports an event.
     pub(crate) fn news(&self, news: &News) {
         let (event, part, pid, again_in) = match news {
             News::Started { part, pid } => ("started", Some(*part), Some(*pid), None),
@@ -140,7 +139,7 @@ impl Voice {
         });
     }
 
-    /// Everything is being stopped, or has been.
+    /// Reports that the shutdown has begun or finished.
     pub(crate) fn stopping(&self, event: &'static str, message: &str) {
         self.event(EventLine {
             event,
@@ -159,7 +158,7 @@ impl Voice {
     }
 }
 
-/// `word` as a shell takes it for one word.
+/// Quotes `word` so that a shell reads it as one word.
 fn shell_word(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) {

@@ -1,4 +1,4 @@
-//! `redoubt journal delete`: shows what goes, asks, exports, and only then deletes.
+//! `redoubt journal delete`: describes the journal, asks for confirmation, exports it, and only then deletes it.
 
 use super::list::{disk_bytes, may_be_live};
 use super::{ASK_WAIT, find, unchanged};
@@ -51,7 +51,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, asked: Deletion) -> Result<()
     Ok(())
 }
 
-/// Says what would be deleted. Returns whether it warned of a writer.
+/// Prints what would be deleted. Returns whether it warned of a writer.
 fn show(journal: &ListedJournal) -> bool {
     let name = &journal.name;
     let Some(copy) = journal.described() else {
@@ -82,7 +82,7 @@ fn show(journal: &ListedJournal) -> bool {
 }
 
 async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
-    // A pipe carries only the name, which must not be taken for a file.
+    // A pipe carries only the journal's name, which must not be mistaken for a file name.
     if !io::stdin().is_terminal() {
         output::note("For a last export, add --export FILE.");
         return Ok(None);

@@ -75,12 +75,12 @@ pub(super) fn may_be_live(writer: &Writer) -> bool {
     writer.epoch.is_some() && !writer.released && writer.lease_remaining.is_none_or(|left| !left.is_zero())
 }
 
-/// The size of the largest copy.
+/// Returns the size of the largest copy.
 pub(super) fn disk_bytes(journal: &ListedJournal) -> Option<u64> {
     journal.copies.iter().filter_map(|copy| copy.disk_bytes).max()
 }
 
-/// What is wrong with a journal, a sentence each.
+/// Returns a sentence for each problem of a journal.
 fn troubles(journal: &ListedJournal) -> Vec<String> {
     let leaderless = journal.leader().is_none().then(|| "no leader answers".to_owned());
     let closed = journal
@@ -167,7 +167,7 @@ fn print(view: &ListView<'_>) {
     }
 }
 
-/// What `redoubt status` says about the named journals.
+/// The summary of the named journals in `redoubt status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Summary {
     named: usize,
@@ -182,11 +182,11 @@ struct Remark {
     message: String,
 }
 
-/// Journals that one row of the status table names at most.
+/// The maximum number of journals that one row of the status table names.
 const NAMES_SHOWN_MAX: usize = 10;
 
 impl Summary {
-    /// `None` if there are no named journals.
+    /// Returns the summary, or `None` if there are no named journals.
     pub(crate) fn of(list: &JournalList) -> Option<Summary> {
         let named = || list.journals.iter().filter(|journal| !journal.name.is_default());
         let with_members = |done| named().filter(move |journal| journal.members_done == Some(done));
@@ -207,7 +207,7 @@ impl Summary {
         })
     }
 
-    /// Rows for the status table: a label and a text.
+    /// Returns rows for the status table, each a label and a text.
     pub(crate) fn rows(&self) -> Vec<(&'static str, String)> {
         let remarks = |all: &[Remark]| {
             let lines = all

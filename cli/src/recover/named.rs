@@ -1,6 +1,7 @@
-//! The named journals of the directories that `redoubt recover` was given.
+//! Recovers the named journals in the directories that `redoubt recover` was given.
 //!
-//! Each journal has its own log, so each has its own loss, and its own directory that lost least. All are taken from the first directory.
+//! Each journal has its own log, so its loss and its most complete directory can differ from the others'. All journals are recovered from
+//! the first directory.
 
 use super::{Directory, loss, print, read, refuse_damaged, refused};
 use crate::failure::Failure;
@@ -21,9 +22,9 @@ pub(super) struct NamedJournal {
     name: String,
     directories: Vec<Directory>,
     furthest: Option<String>,
-    /// Why the first directory can't bring it back.
+    /// The reason that it can't be recovered from the first directory.
     lost: Option<String>,
-    /// Why copies in the other directories can't be compared.
+    /// The reasons that copies in the other directories can't be compared.
     unreadable: Vec<String>,
     new_cluster: Option<String>,
     /// The first directory's copy, unless the journal is lost.
@@ -51,7 +52,7 @@ pub(super) fn read_all(
     Ok(journals.collect())
 }
 
-/// What a copy holds, or why it is of no use.
+/// The content of a copy, or the reason that it is unusable.
 type ReadCopy = Result<(NamedCopy, Survivor), Unusable>;
 
 enum Unusable {
@@ -112,12 +113,12 @@ impl NamedJournal {
         }
     }
 
-    /// The first directory's copy, if it still needs the lost nodes.
+    /// Returns the first directory's copy, if it still needs the lost nodes.
     fn pending(&self) -> Option<&(NamedCopy, Survivor)> {
         self.own.as_ref().filter(|(_, survivor)| !survivor.is_alone())
     }
 
-    /// What the first directory holds, if it still needs the lost nodes.
+    /// Returns the content of the first directory's copy, if it still needs the lost nodes.
     pub(super) fn survivor(&self) -> Option<&Survivor> {
         self.pending().map(|(_, survivor)| survivor)
     }
@@ -126,7 +127,7 @@ impl NamedJournal {
         self.pending().is_some()
     }
 
-    /// Whether the data directory `dir` has all that the others have of this journal.
+    /// Whether the data directory `dir` has as much of this journal as any other directory.
     pub(super) fn is_complete_in(&self, dir: &std::path::Path) -> bool {
         let end = |copy: &Directory| (copy.last_term, copy.last_index);
         let own = self
@@ -148,7 +149,7 @@ impl NamedJournal {
         })
     }
 
-    /// The losses that need --accept-loss, if `first` is recovered.
+    /// Returns the losses that need --accept-loss if `first` is recovered.
     pub(super) fn losses(&self, first: &str) -> impl Iterator<Item = String> {
         let name = &self.name;
         let base = self.pending().and_then(|(_, survivor)| survivor.lacks_base);
@@ -189,7 +190,7 @@ impl NamedJournal {
         }
     }
 
-    /// Says what is lost if `first` is recovered, and the new cluster if there is one.
+    /// Prints what is lost if `first` is recovered, and the new cluster if there is one.
     pub(super) fn print_outcome(&self, first: &str) {
         let name = &self.name;
         if let Some(why) = &self.lost {

@@ -1,4 +1,4 @@
-//! `redoubt status`: nodes, leader, tail, writer, session and replicas.
+//! `redoubt status`: shows the nodes, leader, tail, writer, session and replicas.
 
 mod table;
 mod view;
@@ -14,11 +14,10 @@ use redoubt_types::limits::RPC_DEADLINE;
 use std::time::Duration;
 use view::{Asked, Strays, View};
 
-/// Prints how the cluster is, as far as its nodes answer.
+/// Prints the cluster's state, as far as its nodes answer.
 ///
 /// # Errors
-/// When no node answers, or no quorum confirms the tail, or the nodes are not those of one cluster, the one that is asked for; what is
-/// known was printed then.
+/// When no node answers, no quorum confirms the tail, or a node belongs to another cluster. The known state is printed first.
 pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(), Failure> {
     let (endpoints, wanted, name) = (
         journal.endpoints.join(","),
@@ -58,7 +57,8 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     verdict(&asked, &view, wanted, &endpoints)
 }
 
-/// A node reports its status even for a journal that it lacks, so this asks whether a named journal exists.
+/// Fails if the named journal does not exist. This takes a separate request, because a node reports its status even for a journal that it
+/// lacks.
 async fn refuse_unknown(client: &Client) -> Result<(), Failure> {
     if client.journal().is_default() {
         return Ok(());
@@ -84,7 +84,7 @@ fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &
     } else if let Some(name) = &view.journal {
         format!("none of the nodes that answer serves journal {name}: see `redoubt journal list`")
     } else if let Some(wanted) = wanted {
-        // Bootstrapped, they would be another one.
+        // Don't suggest a bootstrap: it would create a different cluster.
         format!("none of the nodes that answer belongs to cluster {wanted}: did they lose their disks?")
     } else if answered == asked.len() {
         format!("the nodes are no cluster yet: redoubt bootstrap --endpoints {endpoints}")

@@ -1,4 +1,4 @@
-//! `redoubt status` for people.
+//! Renders `redoubt status` as text.
 
 use super::view::{CellView, DiskView, NodeView, ReplicaView, View, WriterView};
 use crate::duration;
@@ -7,7 +7,7 @@ use crate::output::{self, size};
 use redoubt_client::{ADOPTED, ADOPTING};
 use std::time::Duration;
 
-/// The whole text, for a terminal of so many columns if it is one.
+/// Renders the whole status. `columns` is the terminal's width, if the output is a terminal.
 pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
     let mut text = head(view, columns);
     text.push_str("\n\n");
@@ -25,7 +25,7 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
             open.join(", ")
         ));
     }
-    // Of a single one the writer's line has told all.
+    // With one cell, the writer's line already has everything.
     if view.cells.len() > 1 {
         text.push_str("\n\n");
         text.push_str(&cells(&view.cells, columns));
@@ -61,7 +61,7 @@ fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |v| v.to_string())
 }
 
-/// What is said of what the view does not know: it is not there yet only if every node was heard that could know it.
+/// Returns the word for a missing value. It is "none yet" only if the journal was described or every node answered.
 fn absent(view: &View) -> &'static str {
     let is_known = view.tail.is_some() || view.nodes.iter().all(|n| n.error.is_none());
     if is_known { "none yet" } else { "unknown" }
@@ -80,7 +80,7 @@ fn head(view: &View, columns: Option<u16>) -> String {
         table.add_row(["journal", name]);
     }
     table.add_row(["cluster", view.cluster.as_deref().unwrap_or(no_cluster)]);
-    // Who leads now may be unknown to all who answer.
+    // The nodes that answered may not know the current leader.
     let no_leader = if view.cluster.is_some() { "unknown" } else { absent };
     table.add_row(["leader", view.leader.as_deref().unwrap_or(no_leader)]);
     let vouched = if view.confirmed {
@@ -188,7 +188,7 @@ fn nodes(nodes: &[NodeView], columns: Option<u16>) -> String {
     output::fitted(&table, columns)
 }
 
-/// In a few words: what was set right is told as long as the process runs.
+/// Summarizes a disk's state. Repairs are shown until the node restarts.
 fn disk(disk: &DiskView) -> String {
     let mended = disk.ranges_repaired + disk.copies_mended;
     match (disk.rot_met, mended) {
@@ -198,7 +198,7 @@ fn disk(disk: &DiskView) -> String {
     }
 }
 
-/// What is to be known while a running server is made the journal's (H22).
+/// Returns the state of an adoption that is in progress (H22).
 fn adoption(view: &View) -> Option<String> {
     view.replicas.iter().find_map(|r| match r.state.as_str() {
         // A report may be older than the base.

@@ -1,6 +1,6 @@
-//! What `redoubt status` tells: everything that the nodes say, put together. Its JSON form is this structure.
+//! Combines the responses of all nodes into the view that `redoubt status` shows. The JSON output is this structure.
 //!
-//! Pure. Where nodes differ, the leader's word is taken before another's, and a confirmed one before one that is not.
+//! This module is pure. If nodes disagree, it prefers a confirmed description to an unconfirmed one, and then the leader's to a follower's.
 
 use crate::failure::why;
 use crate::journal::list::Summary;
@@ -12,20 +12,21 @@ use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
 
-/// One endpoint and what came from it.
+/// An endpoint and its response.
 pub(crate) type Asked = (String, Result<NodeStatus, ClientError>);
 
-/// Endpoints that belong to other clusters than the one that is looked at.
+/// The endpoints that belong to a different cluster than the one shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Strays {
     of: ClusterId,
     strays: Vec<(String, ClusterId)>,
-    /// No node that answered is of the cluster.
+    /// No node that answered belongs to the cluster.
     are_all: bool,
 }
 
 impl Strays {
-    /// Takes the answers of nodes that are of another cluster than `wanted`, or than most that answered, out of `asked`.
+    /// Replaces the responses of other clusters' nodes in `asked` with errors. The cluster shown is `wanted`, or else the one with the most
+    /// responses.
     pub(crate) fn part(asked: &mut [Asked], wanted: Option<ClusterId>) -> Option<Strays> {
         let cluster_of = |status: &NodeStatus| status.identity.cluster;
         let answered = asked.iter().filter_map(|(_, status)| status.as_ref().ok());
@@ -33,7 +34,7 @@ impl Strays {
             let clusters = answered.clone().filter_map(cluster_of);
             clusters.filter(|of| of == cluster).count()
         };
-        // Of two that are as large, the one that is named first.
+        // On a tie, choose the cluster whose endpoint is listed first.
         let largest = || answered.clone().rev().filter_map(cluster_of).max_by_key(nodes_of);
         let of = wanted.or_else(largest)?;
         let are_all = !answered.clone().any(|status| cluster_of(status) == Some(of));
@@ -82,7 +83,7 @@ impl fmt::Display for Strays {
     }
 }
 
-/// How the cluster is. Offsets are bytes, times named `_ms` milliseconds.
+/// The state of the cluster. Offsets are in bytes, and fields with `_ms` in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct View {
     /// Absent for `default`.
@@ -95,107 +96,101 @@ pub(crate) struct View {
     pub(crate) cluster: Option<String>,
     /// The leader's `host:port`.
     pub(crate) leader: Option<String>,
-    /// End of the last whole group.
+    /// The end of the last whole transaction.
     pub(crate) tail: Option<u64>,
-    /// End of the last committed byte, an unfinished group's included.
+    /// The end of the committed bytes, including those of an unfinished transaction.
     pub(crate) committed: Option<u64>,
-    /// A quorum confirms the tail.
+    /// Whether a quorum confirms the tail.
     pub(crate) confirmed: bool,
-    /// The txid of the last group, 0 before the first.
+    /// The txid of the last transaction, or 0 if there is none.
     pub(crate) txid: Option<u64>,
     /// The first offset that can be read.
     pub(crate) beginning: Option<u64>,
     /// The writer's epoch.
     pub(crate) epoch: Option<u64>,
-    /// Who writes.
     pub(crate) writer: Option<WriterView>,
     /// The replids so far, oldest first.
     pub(crate) lineage: Vec<StepView>,
-    /// One per endpoint, then the members that none of these led to.
+    /// One node for each endpoint, followed by the members that are not among the endpoints.
     pub(crate) nodes: Vec<NodeView>,
-    /// As replays reported them lately.
+    /// The replicas that replays have recently reported.
     pub(crate) replicas: Vec<ReplicaView>,
     /// Unsafe settings of replays. Each sentence begins with the replay's name.
     pub(crate) replay_warnings: Vec<String>,
-    /// The base that the editlogs are behind; null before the first.
+    /// The base from which the editlogs continue, or null if there is none.
     pub(crate) base: Option<BaseView>,
-    /// How folds go, as the leader knows; null if none was heard of.
+    /// The compaction state that the leader reports, or null if no node reports one.
     pub(crate) fold: Option<FoldView>,
-    /// Cells that told the leader of themselves lately, by name.
+    /// The cells that have recently reported to the leader, sorted by name.
     pub(crate) cells: Vec<CellView>,
 }
 
-/// A cell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct CellView {
-    /// Its name.
     pub(crate) name: String,
-    /// Where clients reach it.
+    /// Its address for clients.
     pub(crate) address: String,
-    /// It is the writer.
+    /// Whether it is the writer.
     pub(crate) writes: bool,
-    /// What its server holds.
+    /// Its server's offset.
     pub(crate) offset: u64,
-    /// From there to the tail.
+    /// The distance from `offset` to the tail.
     pub(crate) lag_bytes: Option<u64>,
-    /// Why it can't take over; null if it can.
+    /// The reason that it can't take over, or null if it can.
     pub(crate) unfit: Option<String>,
-    /// What its server is.
+    /// Its server's product and version.
     pub(crate) server: String,
-    /// What is set otherwise on its server than on the writer's, and not carried by the journal.
+    /// The server settings that differ from the writer's, and that the journal does not carry.
     pub(crate) differs: Vec<String>,
     /// Its unsafe settings and other problems.
     pub(crate) warnings: Vec<String>,
-    /// Age of what it told.
+    /// The age of its report.
     pub(crate) age_ms: u64,
 }
 
-/// A base.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct BaseView {
-    /// The offset that it stands at.
+    /// Its offset.
     pub(crate) at: u64,
-    /// Of its RDB.
+    /// The size of its RDB.
     pub(crate) bytes: u64,
-    /// Keys in it.
+    /// Its number of keys.
     pub(crate) keys: u64,
-    /// What wrote it.
+    /// The product and version of the server that wrote it.
     pub(crate) server: String,
-    /// Nodes that hold it, of those that answered.
+    /// The nodes that answered and hold it.
     pub(crate) held_by: Vec<String>,
 }
 
-/// How folds go.
+/// The state of compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct FoldView {
     /// `idle`, `wanted`, `folding` or `failed`.
     pub(crate) state: String,
-    /// The replay that folds, or did last.
+    /// The replay that is compacting, or that compacted last.
     pub(crate) replay: String,
-    /// How far it is, or why it failed.
+    /// The progress, or the reason for the failure.
     pub(crate) message: String,
-    /// Bytes of the stream behind the base.
+    /// The size of the stream after the base.
     pub(crate) bytes_since_base: u64,
-    /// Folds that failed one after the other.
+    /// The number of consecutive failed compactions.
     pub(crate) failures: u32,
     /// Live replicas that differ from the journal.
     pub(crate) differing: Vec<String>,
 }
 
-/// The writer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct WriterView {
-    /// Its name.
     pub(crate) name: String,
-    /// Its process' identity, 16 hexadecimal digits.
+    /// The holder id of its process, as 16 hexadecimal digits.
     pub(crate) holder: Option<String>,
     /// `held`, `lapsed`, `released` or `unknown` (only the leader knows whether a lease has lapsed).
     pub(crate) lease: &'static str,
-    /// What is left of it, as the leader counts.
+    /// The time left on the lease, by the leader's clock.
     pub(crate) lease_remaining_ms: Option<u64>,
-    /// How long it lasts from a renewal.
+    /// The lease's duration from a renewal.
     pub(crate) lease_ms: u64,
-    /// Since its newest renewal, by wall clocks: for people only.
+    /// The time since the last renewal. It uses wall clocks, so it is for display only.
     pub(crate) renewed_ms_ago: u64,
     /// `none` (the epoch has named no server yet), `starting`, `serving` or `released`.
     pub(crate) session_state: &'static str,
@@ -203,92 +198,86 @@ pub(crate) struct WriterView {
     pub(crate) session: Option<SessionView>,
 }
 
-/// A session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct SessionView {
-    /// Its epoch.
     pub(crate) epoch: u64,
-    /// The server's process.
+    /// The run_id of the server's process.
     pub(crate) run_id: String,
-    /// Where it was promoted or resumed.
+    /// The offset at which the server was promoted or resumed.
     pub(crate) at: u64,
-    /// What the server is.
+    /// The server's product and version.
     pub(crate) server: String,
 }
 
-/// A replid.
+/// One replid of the lineage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct StepView {
     /// 40 hexadecimal digits.
     pub(crate) replid: String,
     /// The first offset written under it.
     pub(crate) from: u64,
-    /// The epoch that brought it; null for the one minted at bootstrap.
+    /// The epoch that introduced it, or null for the replid created at bootstrap.
     pub(crate) epoch: Option<u64>,
 }
 
-/// A node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct NodeView {
-    /// Where it was asked.
+    /// The address at which it was queried.
     pub(crate) endpoint: String,
-    /// Its name.
     pub(crate) name: Option<String>,
-    /// Its incarnation, 16 hexadecimal digits.
+    /// Its node id, as 16 hexadecimal digits.
     pub(crate) node: Option<String>,
     /// `leader`, `follower`, `candidate`, `learner` or `not bootstrapped`.
     pub(crate) role: Option<String>,
     /// Its own tail.
     pub(crate) tail: Option<u64>,
-    /// End of what it knows to be committed.
+    /// The end of the bytes that it knows to be committed.
     pub(crate) committed: Option<u64>,
-    /// Its disk.
     pub(crate) disk: Option<DiskView>,
     /// Its program's version.
     pub(crate) version: Option<String>,
-    /// How it follows, as the leader sees it: `level`, `lags`, `missing`, or `no member`; null if no leader answers.
+    /// The leader's view of it: `level`, `lags`, `missing` or `no member`. Null if no leader answers.
     pub(crate) follows: Option<&'static str>,
-    /// Whoever reaches it may read and write the journal: it has no TLS, and others than its own machine reach it.
+    /// Whether it is reachable from other machines without TLS, so that anyone there can read and write the journal.
     pub(crate) is_open_to_all: bool,
-    /// Why it did not answer.
+    /// The reason that it did not answer.
     pub(crate) error: Option<String>,
 }
 
-/// A node's disk. Counts are since its process started.
+/// The state of a node's disk. The counters start with the node's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct DiskView {
-    /// `well`, `slow`, `low` (no room for data) or `full` (no room at all).
+    /// `well`, `slow`, `low` (no space for data) or `full` (no space at all).
     pub(crate) condition: String,
-    /// Times that a file could not be read as it was written; the same damage may be met again until it is repaired.
+    /// The number of reads that found corruption. The same damage may be counted repeatedly until it is repaired.
     pub(crate) rot_met: u64,
-    /// Ranges of the log that were fetched from other nodes.
+    /// The number of log ranges that were fetched from other nodes.
     pub(crate) ranges_repaired: u64,
-    /// Copies of the vote or the identity that were made again from the other one.
+    /// The number of copies of the vote or the identity that were restored from the other copy.
     pub(crate) copies_mended: u64,
-    /// Times that all files were read again.
+    /// The number of complete scrubs.
     pub(crate) passes: u64,
 }
 
-/// A replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct ReplicaView {
     /// The replay that feeds it.
     pub(crate) replay: String,
     /// Its `host:port`.
     pub(crate) address: String,
-    /// `sync`, `online` or `waiting`; of a server that is no replica, `adopting` or `adopted`.
+    /// `sync`, `online` or `waiting`. A server that is being adopted has `adopting` or `adopted`.
     pub(crate) state: String,
-    /// What it acknowledged.
+    /// The offset that it has acknowledged.
     pub(crate) acked: u64,
-    /// What it was sent.
+    /// The offset up to which the stream was sent to it.
     pub(crate) sent: u64,
-    /// From what it acknowledged to the tail.
+    /// The distance from `acked` to the tail.
     pub(crate) lag_bytes: Option<u64>,
     /// The replid that its link was opened under.
     pub(crate) replid: String,
-    /// Full syncs since the replay started.
+    /// The number of full syncs since the replay started.
     pub(crate) full_syncs: u64,
-    /// Age of the report.
+    /// The age of the report.
     pub(crate) age_ms: u64,
 }
 
@@ -297,7 +286,7 @@ fn ms(d: Duration) -> u64 {
 }
 
 impl View {
-    /// Puts together what came from all endpoints; `now` is this machine's wall clock.
+    /// Combines the responses of all endpoints. `now` is this machine's wall time.
     pub(crate) fn new(asked: &[Asked], now: WallTime) -> Self {
         let answered: Vec<_> = asked
             .iter()
@@ -348,7 +337,7 @@ impl View {
     }
 }
 
-/// The cells, and how each differs from the one that writes.
+/// Returns the cells, each with the settings in which it differs from the writer.
 fn cells(answered: &[&NodeStatus], view: &View) -> Vec<CellView> {
     let told = || answered.iter().flat_map(|status| &status.cells);
     let holder = view.writer.as_ref().and_then(|w| w.holder.clone());
@@ -379,7 +368,8 @@ fn cells(answered: &[&NodeStatus], view: &View) -> Vec<CellView> {
     cells
 }
 
-/// The leader as it says itself, else as the others say, unless it was asked and did not answer: that one was.
+/// Returns the node that claims to lead, or else the leader that the others name. A node that was queried and did not answer counts as a
+/// former leader.
 fn leader(asked: &[Asked], answered: &[&NodeStatus]) -> Option<String> {
     let itself = answered
         .iter()
@@ -397,7 +387,7 @@ fn leader(asked: &[Asked], answered: &[&NodeStatus]) -> Option<String> {
     })
 }
 
-/// The description that is believed: a confirmed one, the leader's, the one that is furthest, in this order.
+/// Chooses the description to show. It prefers a confirmed one, then the leader's, then the one with the highest tail.
 fn best<'a>(answered: &[&'a NodeStatus]) -> Option<&'a Description> {
     let described = answered
         .iter()
@@ -407,7 +397,7 @@ fn best<'a>(answered: &[&'a NodeStatus]) -> Option<&'a Description> {
         .map(|(_, d)| d)
 }
 
-/// The newest base that any node knows of, and who has it.
+/// Returns the newest base that any node knows of, and the nodes that hold it.
 fn base(answered: &[&NodeStatus]) -> Option<BaseView> {
     let described = || answered.iter().filter_map(|s| s.description.as_ref());
     let base = described()
@@ -458,8 +448,8 @@ fn writer(description: &Description, now: WallTime) -> WriterView {
     }
 }
 
-/// A session serves once its epoch's replid is in the lineage. One that was resumed brings no replid; it serves for
-/// sure once something was written, a PING within ten seconds if nothing else.
+/// Returns the session's state. A session serves once its epoch's replid is in the lineage. A resumed session adds no replid, so it counts
+/// as serving once it has written something. Even an idle master writes a PING within ten seconds.
 fn session_state(writer: &Writer, description: &Description) -> &'static str {
     let Some(session) = writer.session.as_ref().filter(|s| Some(s.epoch) == writer.epoch) else {
         return "none";
@@ -503,7 +493,7 @@ fn node((endpoint, status): &Asked) -> NodeView {
     }
 }
 
-/// Adds to `nodes` what the leader says of the members, and the members that no endpoint led to.
+/// Adds the leader's view of each member to `nodes`, and appends the members that are not among the endpoints.
 fn members(nodes: &mut Vec<NodeView>, answered: &[&NodeStatus]) {
     let standings = answered.iter().map(|s| &s.standings).max_by_key(|s| s.len());
     let Some(standings) = standings.filter(|s| !s.is_empty()) else {
@@ -539,7 +529,7 @@ fn members(nodes: &mut Vec<NodeView>, answered: &[&NodeStatus]) {
     }
 }
 
-/// Replays tell every node; of several reports about one replica the youngest counts.
+/// Returns the newest report about each replica. There may be several, because replays report to every node.
 fn replicas(answered: &[&NodeStatus], tail: Option<u64>) -> Vec<ReplicaView> {
     let mut reports: Vec<&(String, ReplicaReport, Duration)> =
         answered.iter().flat_map(|s| &s.replicas).collect();

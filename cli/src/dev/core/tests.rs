@@ -38,7 +38,7 @@ impl World {
         world
     }
 
-    /// Gives an event to the core, and starts what it wants started.
+    /// Passes an event to the core, and starts the processes that it requests.
     fn happens(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         let mut events = vec![event];
@@ -79,7 +79,7 @@ impl World {
         self.core.pid(self.at(name))
     }
 
-    /// Names of the components that an action of `actions` is about.
+    /// Returns the names of the components that `which` selects from `actions`.
     fn names(&self, actions: &[Action], which: impl Fn(&Action) -> Option<usize>) -> Vec<&str> {
         actions
             .iter()

@@ -1,38 +1,38 @@
-//! The words in which the supervisor's core and its shell talk.
+//! The events and actions that the supervisor's core and shell exchange.
 
 use std::time::Duration;
 
-/// What happens when a component dies.
+/// The policy for a component that dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Restart {
     /// It stays dead until `dev start`.
     Never,
-    /// It is started again after this long.
+    /// It is restarted after this delay.
     After(Duration),
 }
 
-/// Who waits for an answer on the control socket.
+/// Identifies a client that waits for an answer on the control socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);
 
-/// What happened. `part` is an index into the list of components.
+/// An input of the core. `part` is an index into the list of components.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     /// Start everything.
     Begin,
-    /// The journal is a cluster.
+    /// The journal nodes have formed a cluster.
     Bootstrapped,
-    /// The replay can be connected to, so servers that are started find it at once.
+    /// The replay accepts connections, so servers that start now reach it at once.
     ReplayListens,
     /// Everything was seen healthy at the same time.
     Healthy,
     /// A process was started.
     Spawned { part: usize, pid: u32 },
-    /// None could be.
+    /// A process could not be started.
     NotSpawned { part: usize, why: String },
-    /// A process ended; `how` is for people.
+    /// A process exited. `how` is text for the user.
     Exited { part: usize, how: String },
-    /// `dev start`. `dying`: its process was killed and has not ended yet.
+    /// `dev start`. `dying` means that the process was killed and has not exited yet.
     Start {
         part: usize,
         ticket: Ticket,
@@ -40,63 +40,63 @@ pub(crate) enum Event {
     },
     /// `dev stop`.
     Stop { part: usize, ticket: Ticket },
-    /// End everything, in order.
+    /// Stop all components in order.
     End,
-    /// End everything at once.
+    /// Kill all components at once.
     KillAll,
-    /// The replicas have all that the journal has.
+    /// The replicas have reached the journal's tail.
     ReplicasHaveAll,
     /// Time passed.
     Tick,
 }
 
-/// What to do about it, in this order.
+/// An output of the core. The shell performs the actions in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Start a process.
     Spawn(usize),
-    /// Ask it to end.
+    /// Ask a process to exit.
     Terminate(usize),
-    /// Kill it and what it forked.
+    /// Kill a process and its forks.
     Kill(usize),
     /// Write cluster.json.
     Publish,
     /// Remove cluster.json.
     Unpublish,
-    /// Say [`Event::ReplicasHaveAll`] once it is so.
+    /// Send [`Event::ReplicasHaveAll`] once the replicas have caught up.
     WatchReplicas,
-    /// Tell the user.
+    /// Print a message for the user.
     Say(News),
-    /// Tell whoever holds the ticket.
+    /// Answer the client that holds the ticket.
     Answer(Ticket, Result<String, String>),
-    /// Starting up can't succeed.
+    /// Startup has failed.
     GiveUp { part: usize, why: String },
-    /// Nothing runs any more.
+    /// All processes have exited.
     Finished,
 }
 
-/// What the user is told.
+/// A message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum News {
-    /// A component was started after it was dead.
+    /// A component was restarted.
     Started { part: usize, pid: u32 },
-    /// It died without having been asked to.
+    /// A component exited unexpectedly.
     Died {
         part: usize,
         pid: u32,
         how: String,
         again_in: Option<Duration>,
     },
-    /// It ended as it was asked to.
+    /// A component stopped on request.
     Ended { part: usize, pid: u32 },
-    /// It did not end within its time.
+    /// A component did not stop in time, and was killed.
     Killed { part: usize, pid: u32, after: Duration },
-    /// It could not be started.
+    /// A component could not be started.
     NotStarted {
         part: usize,
         why: String,
         again_in: Option<Duration>,
     },
-    /// The replicas were not waited for any longer.
+    /// The wait for the replicas timed out.
     ReplicasBehind { after: Duration },
 }

@@ -147,7 +147,7 @@ fn a_session_serves_only_once_its_replid_is_recorded_or_it_has_written() {
     session.epoch = second;
     session.at = Offset::new(90);
     assert_eq!(session_state(&d.writer, &d), "starting");
-    // One that was resumed brings no replid.
+    // A resumed session adds no replid.
     d.position.tail = Offset::new(91);
     assert_eq!(session_state(&d.writer, &d), "serving");
     d.writer.released = true;
@@ -199,7 +199,7 @@ fn what_a_new_cluster_lacks_is_none_yet_only_if_all_nodes_say_so() {
         text.contains("not bootstrapped") && text.contains("none yet"),
         "{text}"
     );
-    // The other may be one that lost its disk, or was never a member.
+    // The node that answers may have lost its disk, or may never have been a member.
     asked[0].1 = Err(ClientError::Unavailable("gone".into()));
     let text = crate::status::table::render(&View::new(&asked, WallTime::from_ms(0)), None);
     let head = text.split("NODE").next().unwrap();

@@ -22,14 +22,14 @@ const PASSWORD: &str = "requirepass";
 /// The warnings of one cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Warnings {
-    /// Each unsafe setting of the server, with a sentence.
+    /// Each unsafe setting of the server, with its warning.
     unsafe_settings: Vec<(&'static str, String)>,
     /// Why the server's RDB files can't be read.
     pub(crate) unreadable_rdb: Option<String>,
 }
 
 impl Warnings {
-    /// Every setting that is checked, and whether it is unsafe.
+    /// Returns every setting that is checked, and whether it is unsafe.
     pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, bool)> {
         let is_unsafe = |name| self.unsafe_settings.iter().any(|(found, _)| *found == name);
         let all = std::iter::once(PASSWORD).chain(LOCAL_SETTINGS);

@@ -1,7 +1,7 @@
-//! Where clients are served, if not here.
+//! Tracks which other cell serves clients, if this one does not.
 //!
-//! What the journal says is taken only as it goes on: epochs grow, and the first word of each node that tells is one for which a quorum
-//! vouches. So a chain of cells, each of which believes that the next one serves, has growing epochs, and never closes to a circle.
+//! Only newer reports of the writer are accepted: epochs grow, and a quorum confirms the first report from each node. So the epochs grow
+//! along any chain of cells that forward to each other, and the chain never forms a loop.
 
 use super::holder;
 use redoubt_client::{Client, Description, Writer};
@@ -17,17 +17,17 @@ const RENEWALS_EVERY: Duration = Duration::from_millis(100);
 /// Another cell that serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Elsewhere {
-    /// Its name.
+    /// The cell's name.
     pub cell: String,
-    /// Its process.
+    /// The cell's proxy process.
     pub holder: HolderId,
     /// Where clients reach it, `host:port`.
     pub address: String,
-    /// Under which epoch.
+    /// The epoch that the cell serves.
     pub epoch: Epoch,
 }
 
-/// What is known of the journal's writer.
+/// This cell's knowledge of the journal's writer.
 #[derive(Clone, Debug)]
 pub struct Whereabouts {
     me: HolderId,
@@ -39,7 +39,7 @@ pub struct Whereabouts {
 }
 
 impl Whereabouts {
-    /// Nothing is known yet of any other cell than this one.
+    /// Creates the state of the process `me`, which knows no writer yet. `own` is its client address.
     pub fn new(me: HolderId, own: Option<String>) -> Self {
         Whereabouts {
             me,
@@ -49,30 +49,31 @@ impl Whereabouts {
         }
     }
 
-    /// This process's holder id.
+    /// Returns this process's holder id.
     pub(crate) fn me(&self) -> HolderId {
         self.me
     }
 
-    /// Whether another cell serves that can't prove its identity.
+    /// Whether the serving cell is another one that can't prove its identity.
     fn is_unproven(&self) -> bool {
         self.elsewhere()
             .is_some_and(|other| !holder::confirms_itself(other.holder))
     }
 
-    /// Whether such a cell has not been seen to renew its lease. Any process may have its address, so it gets no new clients (H26).
+    /// Whether the serving cell can't prove its identity and has not been seen to renew its lease. Any process may have its address, so it
+    /// gets no new clients (H26).
     pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
         let (epoch, until) = self.renewed;
         self.is_unproven()
             && (now >= until || self.writer.as_ref().is_some_and(|writer| writer.epoch != epoch))
     }
 
-    /// The newest writer, if one was heard of.
+    /// Returns the newest known writer.
     pub fn writer(&self) -> Option<&Writer> {
         self.writer.as_ref()
     }
 
-    /// Where clients of this cell are served: by another one that has the epoch.
+    /// Returns the other cell that holds the epoch, if there is one. This cell forwards its clients there.
     pub fn elsewhere(&self) -> Option<Elsewhere> {
         let writer = self.writer.as_ref()?;
         let address = writer.holder_address.clone()?;
@@ -90,7 +91,7 @@ impl Whereabouts {
         self.writer.take().is_some()
     }
 
-    /// Takes note of a newer word; returns whether it is news.
+    /// Records `writer` if it is newer than the known one. Returns whether it was.
     pub fn hear(&mut self, writer: Writer) -> bool {
         let seen = |w: &Writer| {
             let session = w.session.as_ref().map(|s| s.epoch);
@@ -114,8 +115,8 @@ pub async fn follow(client: Client, told: watch::Sender<Whereabouts>) {
     }
 }
 
-/// Watches the renewals of a writer that can't prove its identity, for ever. A valid lease alone would not do: each new
-/// leader grants a dead writer a full lease.
+/// Watches the renewals of a writer that can't prove its identity, for ever. A valid lease alone is not enough, because each new leader
+/// grants a dead writer a full lease.
 pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sender<Whereabouts>) {
     let (mut last, mut was_gone) = (None, false);
     loop {
@@ -128,7 +129,7 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sende
                     journal.writer.epoch,
                     BootTime::plus(*asked_before, journal.writer.lease),
                 );
-                // Clients poll this time, so nobody is woken.
+                // Clients poll this value, so no task needs waking.
                 told.send_if_modified(|known| {
                     known.renewed = renewed;
                     false
@@ -147,8 +148,8 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sende
     }
 }
 
-/// Whether the writer renewed its lease between two answers. The journal's wall time never goes back, so it stands still after a writer
-/// whose clock was ahead. One leader's count of the lease tells then.
+/// Whether the writer renewed its lease between two responses. The journal's wall time never goes back, so it stands still after a writer
+/// whose clock was ahead. In that case a renewal shows as more remaining time on the same leader.
 fn has_renewed(earlier: &Description, later: &Description) -> bool {
     let (before, now) = (&earlier.writer, &later.writer);
     let counts = before.lease_remaining.zip(now.lease_remaining);
@@ -182,7 +183,7 @@ mod tests {
         assert_eq!(known.elsewhere(), None);
         assert!(known.hear(writer(5, 2, "b:1")));
         assert_eq!(known.elsewhere().unwrap().address, "b:1");
-        // A node that lags behind names the one before.
+        // A lagging node names the previous writer.
         assert!(!known.hear(writer(4, 3, "c:1")));
         assert_eq!(known.elsewhere().unwrap().address, "b:1");
         assert!(known.hear(Writer {
@@ -193,7 +194,7 @@ mod tests {
         assert!(!known.hear(writer(5, 2, "b:1")));
         assert!(known.hear(writer(6, 1, "a:1")));
         assert_eq!(known.elsewhere(), None, "this cell itself");
-        // What this process was before it was started again.
+        // This cell's proxy before its restart.
         assert!(known.hear(writer(7, 9, "a:1")));
         assert_eq!(known.elsewhere(), None);
         assert!(known.hear(writer(8, 2, "")));

@@ -1,10 +1,10 @@
 //! The memory budget for the replies of all clients.
 //!
-//! A shared connection can't wait for one client, so the proxy must take every reply that the server sends there. When the
-//! buffered replies exceed the budget, the proxy closes the client that has the most.
+//! A shared connection can't wait for one client, so the proxy must take every reply that the server sends there. When the buffered replies
+//! exceed the budget, the proxy closes the client that has the most.
 //!
-//! A client that reads does not count with its largest reply. Many clients may ask for one large value at once, and none of them
-//! can get a byte before the flight's barrier. [`OUTBOXES_BYTES_MAX`] limits those replies too.
+//! The largest reply of a client that reads does not count. Many clients may ask for one large value at once, and none of them can get a
+//! byte before the pipeline batch's barrier. [`OUTBOXES_BYTES_MAX`] limits those replies too.
 
 use crate::hold::Outbox;
 use redoubt_env::Env;
@@ -20,9 +20,9 @@ use std::time::Duration;
 const STEP_BYTES: usize = CLIENT_READ_BYTES_MIN;
 /// The accounts are summed up again after this much growth.
 const REVIEW_BYTES: usize = 1024 * 1024;
-/// A client that reads never counts with this much. It covers the buffer of a dedicated connection.
+/// The minimum exemption of a client that reads. It covers the buffer of a dedicated connection.
 const EXEMPT_BYTES_MIN: usize = 1024 * 1024;
-/// A client that takes none of its released replies for this long does not read.
+/// A client that takes none of its released replies for this long counts as not reading.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// The budget of one process.
@@ -49,7 +49,7 @@ struct Account {
     exempt: usize,
     /// Since when the client has taken nothing. `None` while the proxy holds all of its replies.
     unread_since: Option<BootTime>,
-    /// Tells the client's task to close the connection.
+    /// Signals the client's task to close the connection.
     evicted: Arc<AtomicBool>,
     waker: Waker,
 }
@@ -108,7 +108,7 @@ impl Budget {
         })
     }
 
-    /// The bytes of all buffered replies.
+    /// Returns the bytes of all buffered replies.
     pub(super) fn used(&self) -> usize {
         self.lock().total
     }
@@ -172,7 +172,7 @@ impl Charge {
         self.budget.is_exceeded.store(is_exceeded, Ordering::Relaxed);
     }
 
-    /// Has an eviction wake `waker`, after the client has moved to another task.
+    /// Makes an eviction wake `waker`. Call it after the client has moved to another task.
     pub(super) fn wake_with(&self, waker: &Waker) {
         if let Some((key, _)) = self.account {
             self.budget.lock().accounts[key].waker.clone_from(waker);

@@ -1,12 +1,11 @@
-//! One client's connection, and its connection to the server.
+//! Moves bytes between one client and its dedicated connection to the server.
 //!
-//! The shell around [`Requests`] and [`Replies`]: one task moves bytes in four directions and waits for the
-//! release, the session's end, backpressure and the release deadline. Promises that nothing is written that is
-//! not released, and that nothing at all is written once the session is over or the deadline has passed: the
-//! connection is dropped then, as when a server dies.
+//! This is the shell around [`Requests`] and [`Replies`]. One task moves bytes in four directions. It waits for releases, the session's
+//! end, backpressure and the release deadline. It writes only released replies. Once the session is over or the deadline has passed, it
+//! writes nothing more and drops the connection, as if the server had died.
 //!
-//! Each round looks at the session's end first, then writes what is released, reads the server, writes the
-//! server, reads the client: work that is under way goes before new work.
+//! Each round checks for the session's end, writes released replies, reads the server, writes to the server and reads the client, in that
+//! order. So work in progress goes before new work.
 
 mod reading;
 mod waiting;
@@ -38,39 +37,39 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// A connection without replies frees a buffer that is larger than this.
 const IDLE_BUFFER_BYTES_MAX: usize = 4 * CLIENT_READ_BYTES_MIN;
 
-/// How a connection came to its end.
+/// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// The server closed its side, and everything that it had sent was delivered.
+    /// The server closed its side, and all its replies were delivered.
     Delivered,
-    /// It is dropped as it is.
+    /// The connection is dropped at once, for this reason.
     Dropped(&'static str),
     /// Its unread replies exceeded the memory budget.
     Evicted,
-    /// The client needs no connection of its own any more, and has had all its answers.
+    /// The client has all its replies and no longer needs a dedicated connection.
     Loose,
 }
 
-/// A client that needs no connection of its own any more.
+/// A client that no longer needs a dedicated connection.
 pub(super) struct Loose {
-    /// Its connection.
+    /// The connection to the client.
     pub(super) client: Box<dyn Conn>,
-    /// What it has sent that was not passed on: nothing, or part of a command.
+    /// Input that was not forwarded: nothing, or part of a command.
     pub(super) input: BytesMut,
-    /// What it has said about itself.
+    /// The names that the client has set for itself.
     pub(super) names: Names,
-    /// The connection that it had, if the server is to be asked which version of RESP was spoken there at last.
+    /// The dedicated connection, if the server must be asked which RESP version it ended with.
     pub(super) unsure: Option<Box<dyn Conn>>,
 }
 
-/// What one direction did when it was tried.
+/// The result of polling one direction.
 enum Step {
     Progress,
     Idle,
     Close(Ended),
 }
 
-/// A client's connection in service.
+/// A client and its dedicated connection.
 pub(super) struct Connection {
     env: Env,
     session: Arc<Session>,
@@ -87,27 +86,26 @@ pub(super) struct Connection {
     upstream_write_side: UpstreamWrite,
     /// Whether the server connection can be read.
     upstream_readable: bool,
-    /// What the client is told when the server has closed.
+    /// The error line that the client gets once the server has closed.
     last_line: Option<String>,
     turn: Turn,
     paused: pause::Watcher,
-    /// Since when requests wait for that.
+    /// When the client's requests began to wait.
     waits_since: Option<BootTime>,
     deadline: Option<Timer>,
-    /// Until when a WAIT for more replicas than there are keeps the client's next requests, or a CLIENT PAUSE that is not
-    /// answered.
+    /// Delays the client's next requests during a WAIT for more replicas than exist, or until a CLIENT PAUSE is answered.
     pause: Option<Timer>,
-    /// Keeps the reply to a CLIENT PAUSE, and the requests after it, until all threads obey it.
+    /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
     pause_spreads: Option<BoxFuture<'static, ()>>,
-    /// Once the proxy is to stop: ready when that is a while ago.
+    /// Set when draining begins. It limits the wait for blocked commands.
     drain: Option<Timer>,
-    /// Once the client caches what it reads.
+    /// Set once the client caches its reads.
     cache: Option<Cache>,
     /// When the client was last read.
     heard_at: BootTime,
-    /// While it is asked whether the server is busy.
+    /// Waits for the next barrier, which shows whether the server is busy.
     asking: Option<BoxFuture<'static, ()>>,
-    /// Whether that was answered just now.
+    /// Whether that barrier has just been answered.
     has_asked: bool,
     /// Whether the memory budget keeps the server from being read.
     waits_for_budget: bool,
@@ -118,11 +116,11 @@ pub(super) struct Connection {
     changes_functions: bool,
 }
 
-/// What the client's bytes are read for.
+/// Why the client is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientRead {
     Requests,
-    /// Nothing but its end, after a protocol error: what waits for an answer must not outlive its client.
+    /// Only to detect its close, after a protocol error. A blocked command must not outlive its client.
     EndOnly,
     Ended,
 }
@@ -131,12 +129,12 @@ enum ClientRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UpstreamWrite {
     Open,
-    /// To be closed when everything is written.
+    /// The write side closes once everything is written.
     Closing,
     Closed,
 }
 
-/// How much to read at once: doubled while reads fill what they are given, halved when they come far short.
+/// The size of the next read. It doubles when a read fills it, and halves when a read falls far short.
 struct ReadSize(usize);
 
 impl ReadSize {
@@ -150,7 +148,7 @@ impl ReadSize {
 }
 
 impl Connection {
-    /// A connection whose server side is proven.
+    /// Creates a connection. `upstream` must be proven.
     pub(super) fn new(
         env: Env,
         session: Arc<Session>,
@@ -194,11 +192,11 @@ impl Connection {
         }
     }
 
-    /// Serves until the connection ends, and ends it. From when `drains` is ready, it ends once the client has the answers
-    /// to what it had sent.
+    /// Serves the client until the connection ends. Once `drains` is ready, it ends as soon as the client has the replies to its commands
+    /// so far. Returns a client that no longer needs a dedicated connection, for the caller to serve further.
     ///
     /// # Errors
-    /// How it ended. What is returned else goes on being served.
+    /// When the connection has ended. The error says how.
     pub(super) async fn run(
         mut self,
         charge: &mut Charge,
@@ -222,7 +220,7 @@ impl Connection {
             if charge.is_evicted() {
                 return Poll::Ready(Ended::Evicted);
             }
-            // The cache must know of each wake-up: see `Cache::waker`.
+            // The cache must see each wake-up: see `Cache::waker`.
             match self.cache.as_ref().map(|cache| cache.waker(cx.waker())) {
                 Some(waker) => self.poll(charge, &mut Context::from_waker(&waker)),
                 None => {
@@ -249,7 +247,7 @@ impl Connection {
             Ended::Delivered => {
                 drop(self.requests);
                 drop(self.upstream);
-                // Nothing more comes for it: nobody's write is to wait for that.
+                // The client gets nothing more, so no write may wait for its cache.
                 drop(self.cache);
                 linger(&self.env, self.client).await;
             }
@@ -263,9 +261,9 @@ impl Connection {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        // Before anything is asked of the hold, or a release in between would wake nobody.
+        // Register before querying the hold, or a release in between would wake no task.
         self.replies.waiter().register(cx.waker());
-        // Before anything is read, which is then of that time or later.
+        // Take the round before reading, so that the reads happen at that round or later.
         let asked = self.cache.as_ref().map(|cache| cache.begin_turn());
         for round in 1.. {
             let mut progress = false;
@@ -306,10 +304,11 @@ impl Connection {
         Poll::Ready(Ended::Dropped("it waited past the deadline"))
     }
 
-    /// Reports whether a caching client has been sent its invalidations up to the round `asked`. The server has nothing more to read.
+    /// Reports whether a caching client has been sent its invalidations up to the round `asked`. Call it when the server connection has no
+    /// more input.
     fn answer_round(&mut self, asked: Option<Round>, cx: &mut Context<'_>) -> Option<Ended> {
         if self.cache.is_none() && self.replies.has_invalidations() {
-            // Another connection has them sent here.
+            // Another connection redirects its invalidations to this one.
             self.cache = Some(self.session.hold.cache());
         }
         let asked = asked.filter(|asked| self.pause_spreads.is_none() && self.replies.has_told(*asked))?;
@@ -324,7 +323,7 @@ impl Connection {
         None
     }
 
-    /// Whether the client needs this connection no more, and nothing is under way on it.
+    /// Whether this connection is idle and the client no longer needs it.
     fn is_loose(&self) -> bool {
         let quiet = self.client_read_side == ClientRead::Requests
             && self.outbound.is_empty()
@@ -333,7 +332,7 @@ impl Connection {
         quiet && self.requests.owes_before_leaving() == Some(self.replies.answers())
     }
 
-    /// Writes what is released.
+    /// Writes released replies to the client.
     fn write_client(&mut self, cx: &mut Context<'_>) -> Step {
         if let Some(spreads) = &mut self.pause_spreads {
             if spreads.as_mut().poll(cx).is_pending() {
@@ -359,7 +358,7 @@ impl Connection {
         Step::Close(Ended::Delivered)
     }
 
-    /// Takes note that the client has got replies.
+    /// Updates the state after replies were written to the client.
     fn note_written(&mut self) {
         if self.listening_since.is_none() && self.listens() {
             self.listening_since = Some(self.env.now());
@@ -373,7 +372,7 @@ impl Connection {
         }
     }
 
-    /// Reads the server and holds what came.
+    /// Reads the server's replies and holds them.
     fn read_upstream(&mut self, cx: &mut Context<'_>) -> Step {
         let room = (self.replies.has_room() && !self.waits_for_budget) || planted::on("hold_without_bound");
         if !self.upstream_readable || !room {
@@ -398,7 +397,7 @@ impl Connection {
                     Err(_) => Step::Close(Ended::Dropped("the server's answers can't be read")),
                 }
             }
-            // An error is an end like any other: what was received before it stands.
+            // Treat an error like a close: the replies before it stay valid.
             Poll::Ready(_) => {
                 self.upstream_readable = false;
                 self.replies.end_begun(self.env.now());
@@ -412,7 +411,7 @@ impl Connection {
         }
     }
 
-    /// Writes what the server is to get, and its end.
+    /// Writes pending requests to the server, and then closes the write side if that is due.
     fn write_upstream(&mut self, cx: &mut Context<'_>) -> Step {
         if self.upstream_write_side == UpstreamWrite::Closed {
             return Step::Idle;
@@ -423,7 +422,7 @@ impl Connection {
                     self.outbound.advance(n);
                     Step::Progress
                 }
-                // The server has closed; what it sent before that is still to be read.
+                // The server has closed. Its earlier replies must still be read.
                 Poll::Ready(_) => {
                     self.stop_requests(UpstreamWrite::Closed);
                     Step::Progress
@@ -443,8 +442,8 @@ impl Connection {
         Step::Idle
     }
 
-    /// Ready when bytes have been held, or waited for their turn, past the deadline. The timer is set for the oldest ones and left alone
-    /// until it fires: a timer per reply would cost more than the reply.
+    /// Becomes ready when a reply was held, or a request has waited, past the deadline. The timer is set for the oldest of them and left
+    /// alone until it fires, because a timer per reply would cost more than the reply.
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(since) = self
             .replies
@@ -457,7 +456,7 @@ impl Connection {
             let timer = self.deadline.get_or_insert_with(|| self.env.timer_until(at));
             ready!(timer.as_mut().poll(cx));
             self.deadline = None;
-            // The timer may be older than what excuses the waiting.
+            // The deadline may have moved since the timer was set.
             if self.env.now() >= at && !planted::on("no_deadline") {
                 return Poll::Ready(());
             }
@@ -466,8 +465,8 @@ impl Connection {
     }
 }
 
-/// Ends a connection so that the client sees everything that was delivered: behind the end of stream, what it
-/// still sends is read and dropped for a moment, since closing with unread bytes would reset the connection.
+/// Closes a connection so that the client receives all written bytes. After the shutdown it reads and discards the client's input for a
+/// moment, because closing with unread input would reset the connection.
 pub(super) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
     let drained = async {
         client.shutdown().await?;
@@ -475,7 +474,7 @@ pub(super) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
         while client.read(&mut scrap).await? > 0 {}
         io::Result::Ok(())
     };
-    // However that ends, the connection ends.
+    // The connection closes whatever the result.
     let _ = env.timeout(CLIENT_LINGER, drained).await;
 }
 

@@ -1,18 +1,18 @@
-//! Clients who need a connection of their own while a script keeps the server busy.
+//! Serves clients that need a dedicated connection while a script keeps the server busy.
 //!
-//! None can be proven then (H9): the server refuses INFO like nearly everything, for as long as the script runs. But whoever is to
-//! end it may only just have come, and many a library begins with HELLO or AUTH. So until there is a proven connection, a
-//! client is attended to here, over one that is not. Promises that the client gets the server's own answers, and that nothing
-//! goes over such a connection that reads or writes data, whatever is at its other end and whether that is still busy:
+//! No connection can be proven then (H9), because the server refuses INFO, like nearly every command, while the script runs. But the client
+//! that wants to kill the script may have just connected, and many libraries begin with HELLO or AUTH. So the client is served over an
+//! unproven connection until a proven one exists. The client gets the server's own replies. No command that reads or writes data goes over
+//! the unproven connection, whichever process is at its other end and whether or not it is still busy:
 //!
-//! | the client says | the server gets |
+//! | the client sends | the server gets |
 //! |---|---|
 //! | `HELLO`, `AUTH`, `RESET`, `QUIT`, `MULTI`, `EXEC`, `DISCARD`, `UNWATCH`, `SCRIPT KILL`, `FUNCTION KILL` | the same |
 //! | anything else | `PING`, in its place |
 //!
-//! A `PING` is refused by a busy server as the command would be (`-BUSY …`), and aborts a transaction likewise; `WATCH` alone would be
-//! taken. So these answers depend on no data, and wait for no fence. When a `PING` is answered, the script has ended: the command
-//! waits for the proven connection, on which everything that is still in force is said again.
+//! A busy server refuses the `PING` as it would refuse the command (`-BUSY …`), and likewise aborts an open transaction. Only `WATCH` would
+//! have been accepted. These replies depend on no data, so they wait for no barrier. A successful `PING` means that the script has ended.
+//! The command then waits for the proven connection, on which the proxy first restores the client's state.
 
 use super::own::{Moving, prove_within};
 use super::protocol::Protocol;
@@ -35,24 +35,24 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// What no server knows: it aborts a transaction.
+/// A command that no server knows. It aborts a transaction.
 const UNKNOWN: &[&[u8]] = &[b"REDOUBT-ABORTS"];
 
-/// What a client has said here that is still in force.
+/// The connection state that a client has set up over the unproven connection.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
-    /// Commands that concern the connection, as they were sent.
+    /// The commands that changed the connection's state, as they were sent.
     said: Vec<(RequestHead, Bytes)>,
     /// Whether a transaction is open, and whether it is aborted already.
     multi: Option<bool>,
 }
 
-/// What a server that may be busy is to get of a command.
+/// What a possibly busy server gets for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Passed {
-    /// All of it: it concerns the connection, or the running script.
+    /// The command itself, which concerns the connection or the running script.
     Same,
-    /// Something else in its place.
+    /// A `PING` in its place.
     Ping,
 }
 
@@ -61,7 +61,7 @@ impl Passed {
         let is = |word: &&str| head.is(0, word);
         let kills = (is(&"script") || is(&"function")) && head.is(1, "kill");
         let transacts = ["multi", "exec", "discard", "reset", "quit"].iter().any(is);
-        // Queued in a transaction they would do nothing before its end.
+        // In a transaction these would only be queued.
         let connects = ["hello", "auth", "unwatch"].iter().any(is) && !in_multi;
         if transacts || connects || (kills && !in_multi) {
             Passed::Same
@@ -71,11 +71,10 @@ impl Passed {
     }
 }
 
-/// Waits for a proven connection for a client, and attends to it while a script keeps the server busy.
+/// Waits for a proven connection for a client, and serves the client meanwhile if a script keeps the server busy.
 ///
 /// # Errors
-/// The server's own error when it takes no connection; `None` when there is none up to the deadline, the session is over, or the
-/// client has gone.
+/// The server's own error when it refuses the connection. `None` when the deadline passes, the session is over or the client has left.
 pub(super) async fn reach(
     common: &Common,
     session: &Session,
@@ -90,7 +89,7 @@ pub(super) async fn reach(
         () = common.env.sleep(common.options.release_deadline) => return Err(None),
     }
     let Moving { arrival, moved, .. } = moving;
-    // What the server says to a client that shared a connection is in the version of RESP that was spoken there.
+    // A client that comes from a shared connection keeps that connection's RESP version.
     let protocol = arrival.protocol;
     let mut client = Client {
         env: &common.env,
@@ -110,7 +109,7 @@ pub(super) async fn reach(
     loop {
         tokio::select! {
             biased;
-            // Only between two commands: what was begun over the other connection is ended there.
+            // Switch only between commands: a command that began on the unproven connection ends there.
             proven = &mut proving => return proven,
             () = asked_to_leave(common, session) => return Err(None),
             heard = client.hear() => heard.ok_or(None)?,
@@ -125,7 +124,7 @@ pub(super) async fn reach(
                 tokio::select! {
                     biased;
                     proven = &mut proving => return proven,
-                    // The next script may keep it busy by now.
+                    // Another script may keep the server busy by now.
                     () = common.env.sleep(UPSTREAM_RETRY_PAUSE) => {}
                 }
             }
@@ -136,32 +135,32 @@ pub(super) async fn reach(
 /// Waits until a script keeps the server busy.
 async fn begins(busy: &mut watch::Receiver<Option<Busy>>) {
     if busy.wait_for(Option::is_some).await.is_err() {
-        // The session is gone, which others find out.
+        // The session is gone, and other code detects that.
         std::future::pending::<()>().await;
     }
 }
 
-/// What came of a command.
+/// The outcome of a command.
 enum Attended {
     Answered,
-    /// It is one for the proven connection.
+    /// The command must wait for the proven connection.
     Later,
 }
 
-/// A server that nobody has proven to be the session's.
+/// A server that is not proven to be the session's.
 struct Server<'a> {
     session: &'a Session,
     env: &'a Env,
-    /// What is spoken there at first.
+    /// The RESP version that the connection starts with.
     protocol: Protocol,
-    /// The connection, once it was needed.
+    /// The connection, which is opened on first use.
     link: Option<Control>,
 }
 
-/// A client, and where it stands among its requests.
+/// A client and its position in its requests.
 struct Client<'a> {
     env: &'a Env,
-    /// How long it may take to read what it gets.
+    /// How long the client may take to read a reply.
     patience: Duration,
     arrival: &'a mut Arrival,
     scanner: &'a mut RequestScanner,
@@ -169,7 +168,7 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Waits until it has said something: that is `first` then. `None` when it is gone. Cancel-safe.
+    /// Waits for the head of a command and stores it in `first`. Returns `None` when the client is gone. Cancel-safe.
     async fn hear(&mut self) -> Option<()> {
         while self.first.is_none() {
             match self.scanner.next(&mut self.arrival.input) {
@@ -188,7 +187,7 @@ impl Client<'_> {
         Some(())
     }
 
-    /// All bytes of the command whose head was taken, which MUST be one that is small.
+    /// Returns all bytes of the command whose head was taken. The command MUST be small.
     async fn whole(&mut self) -> Option<Bytes> {
         let mut whole = BytesMut::new();
         while whole.len() <= REQUEST_HOLD_BYTES_MAX {
@@ -201,14 +200,14 @@ impl Client<'_> {
         None
     }
 
-    /// Drops all bytes of the command whose head was taken. Without that the proven connection would get them, and the command,
-    /// which the client is told was refused, would be executed.
+    /// Discards all bytes of the command whose head was taken. Otherwise the proven connection would execute a command that the client saw
+    /// refused.
     async fn skip(&mut self) -> Option<()> {
         while !self.more().await?.1 {}
         Some(())
     }
 
-    /// More bytes of the command whose head was taken, and whether they are the last.
+    /// Returns the next bytes of the command whose head was taken, and whether they are the last.
     async fn more(&mut self) -> Option<(Bytes, bool)> {
         loop {
             match self.scanner.next(&mut self.arrival.input) {
@@ -235,13 +234,12 @@ impl Client<'_> {
 }
 
 impl Desk {
-    /// Whether the client has said nothing here that is still in force.
+    /// Whether the client has set up no state here.
     pub(super) fn is_untouched(&self) -> bool {
         self.said.is_empty() && self.multi.is_none()
     }
 
-    /// Answers the client's first command as the server does over a connection that is not proven. `None` when the client's connection
-    /// is to end.
+    /// Answers the client's next command over the unproven connection. Returns `None` when the client's connection must end.
     async fn attend(&mut self, client: &mut Client<'_>, server: &mut Server<'_>) -> Option<Attended> {
         let head = client.first.take()?;
         let passed = Passed::of(&head, self.multi.is_some());
@@ -251,7 +249,7 @@ impl Desk {
         };
         let Ok(answer) = self.ask(server, &command).await else {
             if passed == Passed::Same {
-                // Nobody knows what came of it.
+                // The command's outcome is unknown.
                 return None;
             }
             *client.first = Some(head);
@@ -271,7 +269,7 @@ impl Desk {
         (!quits).then_some(Attended::Answered)
     }
 
-    /// Has the server answer one command. The connection is made when it is needed, and left when it fails.
+    /// Sends one command and returns its reply. Opens the connection if needed, and drops it on a failure.
     async fn ask(&self, server: &mut Server<'_>, command: &[u8]) -> io::Result<Bytes> {
         let mut control = match server.link.take() {
             Some(control) => control,
@@ -289,7 +287,7 @@ impl Desk {
         Ok(answer)
     }
 
-    /// Takes note of what is in force after a command.
+    /// Updates the connection state after a command.
     fn follow(&mut self, head: RequestHead, command: Bytes, refused: bool) {
         let is = |word: &str| head.is(0, word);
         match () {
@@ -297,22 +295,22 @@ impl Desk {
             () if is("multi") && !refused => self.multi = Some(false),
             () if is("discard") && !refused => self.multi = None,
             () if is("reset") && !refused => {
-                // Also of what was said before the client came here.
+                // Keep RESET itself, since it also clears state from before the client came here.
                 *self = Desk::default();
                 self.said.push((head, command));
             }
             () if (is("hello") || is("auth")) && !refused => self.said.push((head, command)),
-            // One within another is refused, and changes nothing.
+            // A nested MULTI is refused and changes nothing.
             () if is("multi") && head.arg_count == 1 => {}
             () if refused => self.multi = self.multi.map(|_| true),
             () => {}
         }
     }
 
-    /// Says again over `control` what is in force.
+    /// Restores the client's state on `control`.
     ///
     /// # Errors
-    /// When the server does not take it as it did before.
+    /// When the connection fails, or the server refuses a command that it accepted before.
     pub(super) async fn say_again(&self, control: &mut Control) -> io::Result<()> {
         let multi = self.multi.map(|_| encoded(&[b"MULTI"]));
         let commands = self.said.iter().map(|(_, command)| command).chain(&multi);
@@ -329,7 +327,7 @@ impl Desk {
         Ok(())
     }
 
-    /// Has a client's requests and answers go on from there.
+    /// Passes the client's state to `requests` and `replies`.
     pub(super) fn resume(&self, requests: &mut Requests, replies: &mut Replies) {
         self.said.iter().for_each(|(head, _)| requests.has_said(head));
         if self.multi.is_some() {

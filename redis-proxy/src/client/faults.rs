@@ -1,19 +1,19 @@
-//! What servers of some versions replicate wrongly (H23): effects that mean something else on a replica, or once they are
+//! Lists the commands that some server versions replicate wrongly (H23). Their effects mean something else on a replica, or when they are
 //! replayed later.
 //!
-//! Decides by a server's own word of what it is. Of a version that is newer than those that were tried the worst is assumed.
-//! Which versions, and what becomes of it: `docs/semantics.md`.
+//! The server's reported flavor and version decide. For a version newer than the tested ones, the proxy assumes the worst.
+//! `docs/semantics.md` lists the versions and the consequences.
 
 use redoubt_resp::info::{Flavor, ServerInfo};
 
-/// What one server does wrong.
+/// The replication faults of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Faults {
-    /// `HPERSIST`, and `HGETEX` with `PERSIST`: replayed after the field's time, they lose the field.
+    /// `HPERSIST`, and `HGETEX` with `PERSIST`, lose the field if they are replayed after its expiry time.
     pub late_hpersist: bool,
-    /// `XADD` with `IDMP` or `IDMPAUTO`: replayed after the window, a duplicate adds an entry.
+    /// `XADD` with `IDMP` or `IDMPAUTO` adds an entry for a duplicate that is replayed after the window.
     pub late_idmp: bool,
-    /// `HINCRBYFLOAT`: a replica forgets the field's time to live.
+    /// `HINCRBYFLOAT` makes a replica forget the field's time to live.
     pub hincrbyfloat: bool,
 }
 
@@ -28,7 +28,7 @@ impl Default for Faults {
 }
 
 impl Faults {
-    /// Those of a server that says this of itself. What it does not know, it complains of by itself.
+    /// Returns the faults of `server`. A server that lacks a command refuses it by itself.
     pub fn of(server: &ServerInfo) -> Self {
         let version = server.version;
         match server.flavor {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
     use redoubt_resp::info::parse_server;
 
-    /// By their letters.
+    /// Returns one letter for each fault of that version.
     fn faults(name: &str, version: &str) -> String {
         let text = format!(
             "run_id:{}\r\nredis_version:7.2.4\r\n{name}_version:{version}",

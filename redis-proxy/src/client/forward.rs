@@ -1,16 +1,16 @@
-//! Clients of a cell that does not serve: they are passed on to the one that does.
+//! Forwards a standby's clients to the serving cell.
 //!
 //! ```text
-//! client ─ first bytes ─▶ this cell ─ ECHO of a word that only cells say ─▶ the serving cell
-//!                                   ◀─ its answer ─ from here on the two connections are one
+//! client ─ first bytes ─▶ this cell ─ ECHO of a word that only cells send ─▶ the serving cell
+//!                                   ◀─ its reply ─ from here on, bytes are copied both ways
 //! ```
 //!
-//! Promises that nobody is passed on twice: a cell that does not serve, and is told the word, says so and closes. It has to have read a
-//! client's first bytes for that, which costs nothing, since a client always speaks first.
+//! No client is forwarded twice: a standby that receives the word refuses it and closes the connection. So a standby must read a client's
+//! first bytes before it forwards. That costs nothing, since a client always speaks first.
 //!
-//! A stock server or another journal's cell may have taken a dead writer's address (H26). So the standby first sends an *introduction*
-//! that names the writer's holder id, and forwards no client unless the other proxy confirms it. A writer of an earlier release confirms
-//! only the name of a named journal. It gets clients only while it renews its lease.
+//! A stock server or another journal's cell may have taken a dead writer's address (H26). So the standby first sends an *introduction* that
+//! names the writer's holder id, and forwards no client unless the other proxy confirms it. A writer of an earlier release confirms only
+//! the name of a named journal. It gets clients only while it renews its lease.
 
 use super::{Arrival, Common, TOO_MANY, turn_away};
 use crate::cells::holder;
@@ -26,35 +26,35 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// What a cell says before the client's first byte. Every server answers it, whoever asks.
+/// The command that a cell sends before the client's first byte. Every server replies to it, even without a login.
 const WORD: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
-/// What a cell that does not serve says to that.
+/// A standby's reply to `WORD`.
 const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
-/// How an introduction begins. The name of a holder or of a journal follows. A server answers it with an error.
+/// The start of an introduction. The name of a holder or of a journal follows. A server replies to it with an error.
 const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
-/// A proxy's answer to an introduction that names it or its journal. No server answers so.
+/// A proxy's reply to an introduction that names it or its journal. No server sends this reply.
 const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
-/// How long a cell of `default` waits for an introduction before it serves a silent client. A standby that is later tries again.
+/// How long a cell of `default` waits for an introduction before it serves a silent client. A standby that is too late tries again.
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
-/// Bytes of an answer to the word at most.
+/// The longest reply to `WORD`.
 const ANSWER_BYTES_MAX: usize = 1024;
-/// How long a connection to a cell that serves no more is kept: it may still get answers.
+/// How long to keep a connection to a cell that no longer serves. Replies may still arrive on it.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
-/// Pause before a cell that was not reached is tried again.
+/// The pause before an unreachable cell is tried again.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// What became of a client.
+/// The outcome of forwarding a client.
 pub(super) enum Passed {
-    /// It was served, and is gone.
+    /// The client's connection has ended.
     On,
-    /// Nobody was reached that serves: it is here, with what was read of it.
+    /// No serving cell was reached. The client comes back, with the bytes that were read from it.
     Back(Arrival),
 }
 
 /// The introductions that this cell confirms.
 pub(super) struct Introductions {
     of_holder: Vec<u8>,
-    /// `None` for `default`: its cells of earlier releases send and confirm no introduction.
+    /// `None` for `default`, whose cells of earlier releases neither send nor confirm an introduction.
     of_journal: Option<Vec<u8>>,
 }
 
@@ -66,7 +66,7 @@ impl Introductions {
         }
     }
 
-    /// The strongest introduction that `writer` can confirm.
+    /// Returns the strongest introduction that `writer` can confirm.
     fn towards(&self, writer: HolderId) -> Option<Vec<u8>> {
         match holder::confirms_itself(writer) {
             true => Some(introduction_of_holder(writer)),
@@ -75,7 +75,7 @@ impl Introductions {
     }
 }
 
-/// No journal's name contains a space.
+/// Returns the introduction that names `holder`. It can't match a journal's name, which has no space.
 fn introduction_of_holder(holder: HolderId) -> Vec<u8> {
     introduction(&format!("holder {}", holder.get()))
 }
@@ -84,7 +84,7 @@ fn introduction(name: &str) -> Vec<u8> {
     [INTRODUCTION, format!("${}\r\n{name}\r\n", name.len()).as_bytes()].concat()
 }
 
-/// Reads until it is clear whether `input` begins with `expected`. `None` when the other side is gone.
+/// Reads until it is clear whether `input` begins with `expected`. Returns `None` when the other side is gone.
 async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &[u8]) -> Option<bool> {
     while input.len() < expected.len() && expected.starts_with(input) {
         input.reserve(CLIENT_READ_BYTES_MIN);
@@ -93,8 +93,8 @@ async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &
     Some(input.starts_with(expected))
 }
 
-/// Confirms an introduction that names this process or its journal. `None` when the client is gone, or is a cell that looks for another
-/// writer.
+/// Confirms an introduction that names this process or its journal. Returns `None` when the client is gone, or is a cell that looks for
+/// another writer.
 pub(super) async fn hear_introduction(common: &Common, arrival: &mut Arrival) -> Option<()> {
     let Introductions {
         of_holder,
@@ -102,7 +102,7 @@ pub(super) async fn hear_introduction(common: &Common, arrival: &mut Arrival) ->
     } = &common.introductions;
     if of_journal.is_none() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
-        // A client that has sent a part of a command and closes is served too: the server decides what becomes of it.
+        // A client that sends part of a command and closes is served too. The server decides what to do with it.
         if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
             return Some(());
         }
@@ -116,25 +116,25 @@ pub(super) async fn hear_introduction(common: &Common, arrival: &mut Arrival) ->
     hear_first(common, arrival).await
 }
 
-/// Reads what a client says first. `None` when it is gone, or is a cell that was told so.
+/// Reads a client's first bytes. Returns `None` when the client is gone, or is another cell, which is refused.
 pub(super) async fn hear_first(common: &Common, arrival: &mut Arrival) -> Option<()> {
     let Arrival { conn, input, .. } = arrival;
     if begins_with(conn, input, WORD).await? || begins_with(conn, input, INTRODUCTION).await? {
         let told = arrival.conn.write_all(STANDBY);
-        // Whatever becomes of it: the other side closes too.
+        // Ignore the result: the other side closes too.
         let _ = common.env.timeout(CLIENT_LINGER, told).await;
         return None;
     }
     Some(())
 }
 
-/// Passes a client on to the cell that serves `to`, for as long as it does.
+/// Forwards a client to the cell `to`, for as long as that cell serves.
 pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewhere) -> Passed {
     if common.whereabouts.borrow().may_be_gone(common.env.now()) {
         common.env.sleep(AGAIN).await;
         return Passed::Back(arrival);
     }
-    // It takes a file more than its own, as who has a connection of its own here.
+    // A forwarded client needs a second file descriptor, as a client with a dedicated connection does.
     let Ok(_place) = Arc::clone(&common.own).try_acquire_owned() else {
         turn_away(&common.env, arrival.conn, TOO_MANY).await;
         return Passed::On;
@@ -179,7 +179,7 @@ pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewher
     Passed::On
 }
 
-/// Waits until clients are served by another process than that of `to`. One that begins a new epoch closes its old connections itself.
+/// Waits until the process `to` no longer serves. If the same process begins a new epoch, it closes its old connections itself.
 async fn moved(known: &mut watch::Receiver<Whereabouts>, to: &Elsewhere) {
     let goes = known.wait_for(|known| {
         known
@@ -191,7 +191,7 @@ async fn moved(known: &mut watch::Receiver<Whereabouts>, to: &Elsewhere) {
     }
 }
 
-/// A connection to a cell that has answered the word, and what came behind its answer.
+/// Connects to the cell `to` and waits for its reply to `WORD`. Returns the connection and the bytes that the client must get first.
 async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<dyn Conn>, BytesMut)> {
     let peer_port = common.options.peer_port.as_ref();
     let connecting = async {
@@ -217,10 +217,10 @@ async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<d
             None => return Err(io::Error::other("it closed the connection")),
         }
     }
-    // However long: a cell that is about to serve keeps it waiting like any client.
+    // There is no deadline: a cell that is about to serve makes this connection wait like any client.
     loop {
         if is_full(&answer) {
-            // That is for the client.
+            // The client gets this error.
             return Ok((conn, answer));
         }
         if let Some(end) = end_of_answer(&answer)? {
@@ -232,14 +232,14 @@ async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<d
     }
 }
 
-/// Whether the other cell has refused the connection for want of a place.
+/// Whether the other cell refused the connection because it has too many clients.
 fn is_full(answer: &[u8]) -> bool {
     answer
         .strip_prefix(b"-")
         .is_some_and(|said| said.starts_with(TOO_MANY.as_bytes()))
 }
 
-/// The header that a load balancer would send for a client.
+/// Returns the PROXY header that a load balancer would send for the client at `peer`.
 fn header_of(peer: &str) -> String {
     match peer.parse() {
         Ok(SocketAddr::V4(at)) => format!("PROXY TCP4 {} 0.0.0.0 {} 0\r\n", at.ip(), at.port()),
@@ -248,10 +248,10 @@ fn header_of(peer: &str) -> String {
     }
 }
 
-/// Where the answer to the word ends, if all of it is there.
+/// Returns the end of the reply to `WORD`, if all of it has arrived.
 ///
 /// # Errors
-/// When it says that the cell does not serve.
+/// When the reply says that the cell does not serve.
 fn end_of_answer(answer: &[u8]) -> io::Result<Option<usize>> {
     if answer.starts_with(b"-STANDBY") {
         return Err(io::Error::other("it does not serve"));
@@ -261,9 +261,9 @@ fn end_of_answer(answer: &[u8]) -> io::Result<Option<usize>> {
         Some(from + at + 2)
     };
     Ok(match answer.first() {
-        // The word, of a length that needs no reading: it has no line end in it.
+        // The echoed word has no line break, so its length need not be parsed.
         Some(b'$') => line(0).and_then(line),
-        // That whoever asks has to log in first, for example.
+        // An error, for example because a login is required.
         _ => line(0),
     })
 }

@@ -1,4 +1,4 @@
-//! Where clients connect: in the clear, over TLS, behind a load balancer, through another cell.
+//! Opens the ports for clients: plain, TLS, behind a load balancer, or through another cell.
 
 use super::proxied::read_header;
 use crate::cells::peer::PeerPort;
@@ -10,11 +10,11 @@ use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
 use std::io;
 
-/// Listens wherever `config` says, over TLS with what `tls` shows. Returns what accepts clients that are ready for their first
-/// command.
+/// Listens at the addresses in `config`, with the certificate in `tls` on the TLS port. The returned listener yields clients that are ready
+/// for their first command.
 ///
 /// # Errors
-/// Where that is not possible, and why.
+/// When a port can't be set up. The error comes with the port's address.
 pub async fn listen(
     config: &Config,
     tls: Option<&TlsServer>,
@@ -56,7 +56,7 @@ pub async fn listen(
     Ok(Box::new(Listeners::new(all)))
 }
 
-/// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
+/// Returns the steps that precede a connection's first command, if any. A load balancer's header comes before the TLS handshake.
 fn prepare(
     header: bool,
     tls: Option<(TlsServer, PortRoles, PacedLog)>,

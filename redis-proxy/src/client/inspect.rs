@@ -1,10 +1,10 @@
-//! Which commands of clients are not passed on, because they would break the promise.
+//! Refuses the client commands that would break Redoubt's guarantees.
 //!
-//! Decides by a command's *head*, its name and first arguments, and by all of it where that does not tell enough. Promises
-//! nothing about what a script or a module does inside the server. Must not know a connection: which ones are the proxy's own
-//! is asked of [`super::peers`]. What has to be decided by an argument that can't be seen is refused.
+//! A command's *head*, its name and first arguments, usually decides. Otherwise the whole command does. A command is refused if the
+//! deciding argument can't be seen. Nothing is guaranteed about what a script or a module does inside the server. This module must not know
+//! a connection: it asks [`super::peers`] which ones are the proxy's own.
 //!
-//! What is refused, and why: `docs/semantics.md`.
+//! `docs/semantics.md` lists the refused commands and the reasons.
 
 mod kill;
 mod options;
@@ -19,42 +19,42 @@ use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 use std::ops::Range;
 
-/// What is to be done with a command.
+/// What to do with a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Pass it on.
+    /// Forward it.
     Forward,
-    /// Pass it on; from now on the server reports every command of every client on this connection.
+    /// Forward it. The server then reports the commands of all clients on this connection.
     ForwardMonitor,
-    /// Pass it on unless its bytes name `set_repl`: a script that is longer than what a head shows.
+    /// Forward it unless its bytes contain `set_repl`. This is for a script that is too long to inspect.
     ForwardUnlessSetRepl(RefusalCode),
-    /// Answer it in the server's stead.
+    /// Answer it in place of the server.
     Answer(Wait),
-    /// The proxy does it, if the server would let the client; refused where its answer can't be seen.
+    /// Pause in the proxy, if the server would allow the client to. The command is refused where its reply can't be seen.
     Pause(Asked, RefusalCode),
     /// Refuse it.
     Refuse(RefusalCode),
 }
 
-/// Which rule refused a command: what the answer is made from, however much later it comes.
+/// The rule that refused a command. The error reply is built from it later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RefusalCode(u8);
 
 impl RefusalCode {
-    /// What decides about the command lies behind all that is held of one.
+    /// The deciding argument lies beyond the bytes that the proxy holds of a command.
     const UNSEEN: RefusalCode = RefusalCode(RULES.len() as u8);
 
-    /// The code as a number, below 100.
+    /// Returns the code as a number below 100.
     pub const fn get(self) -> u8 {
         self.0
     }
 
-    /// The code `n`, if there is such a rule.
+    /// Returns the code `n`, if there is such a rule.
     pub fn new(n: u8) -> Option<Self> {
         (n <= Self::UNSEEN.0).then_some(RefusalCode(n))
     }
 
-    /// The error that the client gets, with neither `-` nor CR LF.
+    /// Returns the error that the client gets, without `-` and CR LF.
     pub fn text(self) -> String {
         let (label, why) = match RULES.get(usize::from(self.0)) {
             Some(rule) => (rule.label, rule.why),
@@ -67,36 +67,36 @@ impl RefusalCode {
     }
 }
 
-/// What of a command a rule refuses.
+/// The forms of a command that a rule refuses.
 enum Check {
-    /// All of it.
+    /// Every form.
     Always,
     /// These subcommands.
     Subcommands(&'static [&'static str]),
     /// All subcommands but these.
     SubcommandsExcept(&'static [&'static str]),
-    /// `CONFIG SET` of what Redoubt relies on.
+    /// `CONFIG SET` of a parameter that Redoubt relies on.
     ConfigSet,
-    /// `CLIENT KILL` of what is, or may be, one of the proxy's own connections.
+    /// `CLIENT KILL` that may match one of the proxy's own connections.
     ClientKill,
-    /// `CLIENT UNBLOCK` of one of them: 7.0 answers the command that waited twice, and on a connection that clients share
-    /// each would get another's answers from then on.
+    /// `CLIENT UNBLOCK` of one of the proxy's own connections. Redis 7.0 replies twice to the blocked command, so the clients of a shared
+    /// connection would get each other's replies from then on.
     ClientUnblock,
-    /// `CLIENT TRACKING` that sends one of them what nobody there asked for.
+    /// `CLIENT TRACKING` that redirects invalidations to one of the proxy's own connections.
     ClientTracking,
     /// `ACL` that changes users on whose connections the proxy relies.
     Acl,
-    /// `CLIENT PAUSE` in a form that not all servers read alike; the others are the proxy's to do.
+    /// `CLIENT PAUSE` in a form that servers interpret differently. The proxy implements the other forms.
     ClientPause,
-    /// `HPERSIST`, where its effect means something else later.
+    /// `HPERSIST`, on a server where a late replay changes its effect.
     Hpersist,
-    /// `HGETEX` that takes a field's time to live away: its effect is an `HPERSIST`.
+    /// `HGETEX` that removes a field's time to live. Its effect is an `HPERSIST`.
     HgetexPersist,
-    /// `XADD` that is to recognise its duplicates.
+    /// `XADD` that detects duplicates.
     XaddIdempotent,
-    /// `SCRIPT DEBUG SYNC`, by which the server does nothing else while somebody steps through a script.
+    /// `SCRIPT DEBUG SYNC`, which blocks the server while a user steps through a script.
     ScriptDebugSync,
-    /// A script that names `set_repl`: the argument with this index, behind these subcommands if any.
+    /// A script that contains `set_repl`. The script follows `subcommand`, if there is one.
     Script { subcommand: Option<&'static str> },
 }
 
@@ -121,10 +121,10 @@ const LINK: &str =
     "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file of it";
 const STOP: &str = "stop the server's cell through its supervisor";
 const SET_REPL: &str = "redis.set_repl keeps effects out of the replication stream, so they could be lost";
-/// H23: effects that mean something else when they are replayed later, on some versions.
+/// The reason for H23: on some versions, a late replay changes an effect's meaning.
 const LATE: &str = "replayed later, as after a failover, its effect would not be the same";
 
-/// `DEBUG` subcommands that change no data and no way of replicating it.
+/// `DEBUG` subcommands that change neither data nor replication.
 const DEBUG_ALLOWED: &[&str] = &[
     "digest",
     "digest-value",
@@ -145,7 +145,7 @@ const DEBUG_ALLOWED: &[&str] = &[
     "ziplist",
 ];
 
-/// The first rule that holds decides. Fewer than 100: a code has two digits.
+/// The first rule that matches decides. There must be fewer than 100, because a code has two digits.
 static RULES: &[Rule] = &[
     rule("replicaof", Check::Always, "REPLICAOF", ROLE),
     rule("slaveof", Check::Always, "SLAVEOF", ROLE),
@@ -247,11 +247,11 @@ static RULES: &[Rule] = &[
     ),
 ];
 
-/// Judges a command by its head, and by the `whole` of it where that tells more.
+/// Judges a command by its head, or by the `whole` command if the head is not enough.
 pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> Verdict {
     let name = head.name();
     for (code, rule) in RULES.iter().enumerate() {
-        // Most names differ in length already: this runs for every command.
+        // This runs for every command, and most names already differ in length.
         if name.len() == rule.command.len() && name.eq_ignore_ascii_case(rule.command.as_bytes()) {
             let code = RefusalCode(code as u8);
             if planted::on("h11_nothing_is_refused") {
@@ -285,7 +285,7 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
     }
 }
 
-/// Whether a command's bytes name `set_repl`.
+/// Whether a command's bytes contain `set_repl`.
 pub fn names_set_repl(bytes: &[u8]) -> bool {
     const NAME: &[u8] = b"set_repl";
     bytes.windows(NAME.len()).any(|w| w == NAME)
@@ -295,7 +295,7 @@ pub fn names_set_repl(bytes: &[u8]) -> bool {
 enum Judged {
     Passes,
     Refused,
-    /// It depends on arguments, or on a part of one, that are not shown.
+    /// The verdict depends on arguments that the head does not fully show.
     Unseen,
     Pauses(Asked),
 }
@@ -306,7 +306,7 @@ impl From<bool> for Judged {
     }
 }
 
-/// `shown_max` is how many bytes of an argument `head` shows at most.
+/// Applies one check. `head` shows at most `shown_max` bytes of each argument.
 fn judge(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> Judged {
     let among = |words: &[&str]| words.iter().any(|word| head.is(1, word));
     let is_whole = head.args.len() == head.arg_count;
@@ -314,14 +314,14 @@ fn judge(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> 
         check,
         Check::Always | Check::Hpersist | Check::HgetexPersist | Check::XaddIdempotent
     );
-    // A subcommand that is not shown may be any.
+    // A subcommand that is not shown could be anything.
     if has_subcommands && head.args.len() < head.arg_count.min(2) {
         return Judged::Unseen;
     }
     match check {
         Check::Always => Judged::Refused,
         Check::Subcommands(words) => among(words).into(),
-        // Without a subcommand it is an error of the server's own.
+        // The server itself refuses the command without a subcommand.
         Check::SubcommandsExcept(words) => (head.arg_count > 1 && !among(words)).into(),
         Check::ConfigSet if !head.is(1, "set") => Judged::Passes,
         Check::ConfigSet => judge_parameters(head, peers),
@@ -364,7 +364,7 @@ fn judge(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> 
     }
 }
 
-/// Judges these arguments, as far as the head shows them.
+/// Judges the arguments in `which` as scripts, as far as the head shows them.
 fn judge_scripts(head: &RequestHead, which: Range<usize>, shown_max: usize) -> Judged {
     let shown = head
         .args
@@ -392,14 +392,14 @@ fn judge_parameters(head: &RequestHead, peers: &Peers) -> Judged {
     judged
 }
 
-/// Whether Redoubt relies on what this parameter is set to.
+/// Whether Redoubt relies on this parameter's value.
 fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
-    /// Beginnings of names: replication's settings under their new and old names.
+    /// The prefixes of the replication settings, under their new and old names.
     const PREFIXES: &[&str] = &["repl", "slave", "min-replicas", "min-slaves"];
-    /// Of replicas: those of other clients may be set.
+    /// Only the limits of replicas are protected. Those of other clients may be set.
     const LIMITS: &[u8] = b"client-output-buffer-limit";
     const OF_REPLICAS: &[&[u8]] = &[b"replica", b"slave"];
-    /// It changes the default user.
+    /// This parameter changes the default user.
     const PASSWORD: &[u8] = b"requirepass";
     let begins = |with: &&str| {
         name.get(..with.len())
@@ -417,7 +417,7 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
         || (name.eq_ignore_ascii_case(PASSWORD) && peers.guards(DEFAULT_USER.as_bytes()))
 }
 
-/// Judges an `ACL` that changes all users, or some by their names.
+/// Judges an `ACL` command that changes all users, or named ones.
 fn judge_users(head: &RequestHead, peers: &Peers) -> Judged {
     let names = match () {
         () if head.is(1, "load") => return Judged::Refused,

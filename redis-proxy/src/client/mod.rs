@@ -1,13 +1,20 @@
-//! Clients: RESP connections in, proven server connections behind them.
+//! Accepts RESP clients and serves them over proven server connections.
 //!
-//! Decides who is served: whoever comes while a session lasts, up to a number; whoever comes between two
-//! sessions waits, unanswered, up to the release deadline. Promises that nothing is written to a client that the
-//! session's hold has not released, but the refusal of the connection itself. Must not know the journal.
+//! During a session, clients are served up to a limit. A client that connects between two sessions waits without a reply, up to the release
+//! deadline. A client gets only bytes that the session's hold has released, except for the refusal of the connection itself. This module
+//! must not know the journal.
 //!
-//! [`front`] is where they connect, and `seats` gives each a thread. Most clients share one connection ([`shared`]); a client whose command needs one of its own gets it (`own`), and keeps it as long
-//! as its `ties` last; while a script keeps the server busy, `desk` attends to those who need one. Of those, in data-path order: `turn` says when a client is read, [`inspect`] judges commands
-//! (`wait` and `peers` for it),
-//! [`requests`] passes them on, [`replies`] holds what comes back (`monitor` leaves out the proxy's own of it), and `connection` moves the bytes.
+//! Clients connect at [`front`], and `seats` gives each a thread. Most clients share a server connection ([`shared`]). A client whose
+//! command needs a dedicated connection gets one (`own`), and keeps it while its `ties` last. While a script keeps the server busy, `desk`
+//! serves the clients that need one.
+//!
+//! A dedicated connection has these parts, in data-path order:
+//!
+//! - `turn` decides when the client is read.
+//! - [`inspect`] judges commands, with the help of `wait` and `peers`.
+//! - [`requests`] forwards them.
+//! - [`replies`] holds the replies, and `monitor` hides the proxy's own commands in them.
+//! - `connection` moves the bytes.
 
 mod budget;
 mod connection;
@@ -55,31 +62,31 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// How long the network is listened to once the proxy is to stop.
+/// The delay before draining begins, during which the runtime polls the network.
 const DRAIN_LISTENS: Duration = Duration::from_millis(1);
-/// What is said to a client beyond the number allowed: Redis' own words.
+/// The error for a client beyond the limit. It is the same as in Redis.
 const TOO_MANY: &str = "ERR max number of clients reached";
 
-/// What clients are served with.
+/// The settings for serving clients.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// How long a reply is held, or a new connection waits for a session, before the connection is closed.
     pub release_deadline: Duration,
     /// Whether clients share a connection to the server as long as their commands allow it.
     pub shared: bool,
-    /// Connections at most that those who share may have of their own.
+    /// The most dedicated connections that shared clients may have.
     pub own_max: usize,
     /// How many clients a thread gets before the next thread is used.
     pub clients_per_thread: usize,
-    /// How long the server may answer with what is no fence before the session ends.
+    /// How long the server may give invalid replies to barriers before the session ends.
     pub fence_failing_max: Duration,
     /// Whether a read leaves before a commit if no uncommitted effect can have touched its keys.
     pub clean_reads: bool,
     /// Whether connections to cells begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
-    /// How other cells are reached over TLS; `None`: at their plain port.
+    /// The TLS port for reaching other cells. With `None` they are reached at their plain port.
     pub peer_port: Option<PeerPort>,
-    /// The journal whose cells clients may be passed on to.
+    /// The journal whose cells clients may be forwarded to.
     pub journal: JournalName,
 }
 
@@ -99,33 +106,33 @@ impl From<&Config> for Options {
     }
 }
 
-/// What the connections of one thread share.
+/// The state that the connections of one thread share.
 struct Common {
     serving: watch::Receiver<Option<Arc<Session>>>,
     /// Which cell serves, if not this one.
     whereabouts: watch::Receiver<Whereabouts>,
     options: Options,
-    /// Whether the proxy is to stop: nobody new, and nothing new from those that are there.
+    /// Whether the proxy is stopping. It then accepts no new clients and no new commands.
     draining: watch::Receiver<bool>,
-    /// Begins every marker's name; random per process, so that no client can guess it.
+    /// The prefix of every marker's name. It is random per process, so that no client can guess it.
     marker_prefix: Arc<str>,
-    /// The first words of a standby that forwards a client.
+    /// The introductions that this cell confirms or sends when a client is forwarded.
     introductions: forward::Introductions,
-    /// The way to the present session's worker.
+    /// The channel to the current session's worker.
     door: watch::Sender<Option<mpsc::Sender<Arrival>>>,
-    /// Places for connections that clients who share have of their own.
+    /// Limits the number of dedicated connections and forwarded clients.
     own: Arc<Semaphore>,
-    /// For warnings that every client may cause.
+    /// The rate-limited log for warnings that any client can cause.
     log: Arc<PacedLog>,
     env: Env,
 }
 
-/// A client that comes in, or back.
+/// A client that is new, or returns from a dedicated connection.
 struct Arrival {
     conn: Box<dyn Conn>,
-    /// Where it connected from.
+    /// The client's address.
     peer: String,
-    /// What was read of it and not passed on.
+    /// The bytes that were read from the client and not forwarded.
     input: BytesMut,
     names: Names,
     protocol: Protocol,
@@ -145,9 +152,10 @@ impl Arrival {
     }
 }
 
-/// Accepts as many clients as there are `places` for, and serves each under the session that `serving` shows, as long as the
-/// future is polled; dropping it drops every connection. From when `draining` shows true, nobody is accepted; those that are there get the
-/// answers to what they have sent by then, and are closed. Ready when that is done.
+/// Accepts as many clients as `places` allows, and serves each under the session in `serving`. Dropping the future drops every connection.
+///
+/// Once `draining` is true, it accepts no more clients. Connected clients get the replies to their commands so far, and are closed. The
+/// future is then ready.
 pub async fn serve(
     mut listener: Box<dyn Listener>,
     (serving, whereabouts): (
@@ -187,7 +195,7 @@ pub async fn serve(
     let mut stops = pin!(asked_to_drain(&threads[0]));
     loop {
         tokio::select! {
-            // Those that are over first, so that they don't count when the next one comes.
+            // Remove finished clients first, so that they don't count against the next one.
             biased;
             Some(_) = clients.next() => {}
             () = &mut stops => break,
@@ -210,26 +218,26 @@ pub async fn serve(
             }
         }
     }
-    // Whoever comes now is refused by the operating system, and goes elsewhere.
+    // The operating system now refuses new clients, and they go elsewhere.
     drop(listener);
     places.all_left().await;
 }
 
-/// Waits until the proxy is to stop.
+/// Waits until the proxy must stop.
 fn asked_to_drain(common: &Common) -> impl Future<Output = ()> + Send + use<> {
     let (env, mut draining) = (common.env.clone(), common.draining.clone());
     async move {
         if draining.wait_for(|drains| *drains).await.is_err() {
-            // Nobody is there who could ask.
+            // The sender is gone, so no request to stop can come.
             std::future::pending::<()>().await;
         }
-        // Lets the runtime look at the network, so that what has arrived by now can be read. A timer is only over once it has; to yield
-        // would not do, since whoever polls this may do so again before.
+        // Let the runtime poll the network, so that all bytes that have arrived can be read. A timer fires only after such a poll. Yielding
+        // is not enough, because the caller may poll this future again first.
         env.sleep(DRAIN_LISTENS).await;
     }
 }
 
-/// Waits until the clients of `session` are to leave: the proxy is to stop, or another cell to take over.
+/// Waits until the clients of `session` must leave, because the proxy stops or another cell takes over.
 fn asked_to_leave(common: &Common, session: &Session) -> impl Future<Output = ()> + Send + use<> {
     let (env, stops, mut leaving) = (common.env.clone(), asked_to_drain(common), session.leaving());
     async move {
@@ -237,7 +245,7 @@ fn asked_to_leave(common: &Common, session: &Session) -> impl Future<Output = ()
             if leaving.wait_for(|leaves| *leaves).await.is_err() {
                 std::future::pending::<()>().await;
             }
-            // As of `asked_to_drain`.
+            // Let the runtime poll the network, as in `asked_to_drain`.
             env.sleep(DRAIN_LISTENS).await;
         };
         tokio::select! {
@@ -248,7 +256,7 @@ fn asked_to_leave(common: &Common, session: &Session) -> impl Future<Output = ()
     }
 }
 
-/// Keeps this thread's workers for each session, one for each version of RESP, to which clients come through `common.door`.
+/// Runs this thread's workers for each session, one for each RESP version. Clients reach them through `common.door`.
 async fn keep_worker(common: Arc<Common>) {
     let mut serving = common.serving.clone();
     loop {
@@ -262,7 +270,7 @@ async fn keep_worker(common: Arc<Common>) {
             (Protocol::Resp2, arrivals, other),
             (Protocol::Resp3, others, door),
         ];
-        // Tasks of their own, so that the next session has workers even if one of these fails.
+        // Each worker is its own task, so that the next session has workers even if one of these fails.
         let workers = workers.map(|(protocol, arrivals, other)| {
             let worker = Worker::new(
                 Arc::clone(&common),
@@ -294,20 +302,20 @@ async fn keep_worker(common: Arc<Common>) {
     }
 }
 
-/// The session that is not over; waits for one unless the proxy is to stop.
+/// Waits for an open session. Returns `None` if the proxy must stop first.
 async fn session_before_drain(
     common: &Common,
     serving: &mut watch::Receiver<Option<Arc<Session>>>,
 ) -> Option<Arc<Session>> {
     tokio::select! {
-        // One that is there already goes before the end.
+        // An existing session takes priority over the stop.
         biased;
         session = session_of(serving) => session,
         () = asked_to_drain(common) => None,
     }
 }
 
-/// Waits for a session that is not over.
+/// Waits for an open session.
 async fn session_of(serving: &mut watch::Receiver<Option<Arc<Session>>>) -> Option<Arc<Session>> {
     let current = serving
         .wait_for(|s| s.as_ref().is_some_and(|s| s.is_open()))
@@ -315,7 +323,7 @@ async fn session_of(serving: &mut watch::Receiver<Option<Arc<Session>>>) -> Opti
     current.ok().and_then(|s| s.clone())
 }
 
-/// Serves a client here, or has it served where that is done.
+/// Serves a client here, or forwards it to the serving cell.
 async fn serve_one(common: Arc<Common>, mut arrival: Arrival) {
     tokio::select! {
         biased; // what has arrived is still answered
@@ -327,7 +335,7 @@ async fn serve_one(common: Arc<Common>, mut arrival: Arrival) {
     loop {
         let left = until.since(common.env.now());
         let place = match common.env.timeout(left, place(&common)).await {
-            // Also where somebody is said to serve, but is never reached.
+            // The deadline also applies when the serving cell is known but unreachable.
             Ok(_) if left.is_zero() => break,
             Ok(Some(place)) => place,
             Ok(None) => return,
@@ -348,7 +356,7 @@ async fn serve_one(common: Arc<Common>, mut arrival: Arrival) {
                     Some(()) => true,
                     None => return,
                 },
-                // It may say nothing for long, and this cell serve by then.
+                // The client may be silent for long, and this cell may serve by then.
                 _ = session_of(&mut serving) => false,
                 () = asked_to_drain(&common) => return,
             };
@@ -374,7 +382,7 @@ async fn elsewhere(common: &Common) -> Elsewhere {
     }
 }
 
-/// Where a client is served: `Some(None)` is here, `None` nowhere, since the proxy is to stop. Waits until somebody serves.
+/// Waits until some cell serves. Returns `Some(None)` for this cell, and `None` if the proxy must stop.
 async fn place(common: &Common) -> Option<Option<Elsewhere>> {
     let mut serving = common.serving.clone();
     tokio::select! {
@@ -385,7 +393,7 @@ async fn place(common: &Common) -> Option<Option<Elsewhere>> {
     }
 }
 
-/// Serves a client under this cell's session. Returned is one that came too late for that: another cell serves by now.
+/// Serves a client under this cell's session. Returns the client if another cell serves by now.
 async fn serve_here(common: &Common, arrival: Arrival) -> Option<Arrival> {
     if !common.options.shared {
         return serve_alone(common, arrival).await;
@@ -399,7 +407,8 @@ async fn serve_here(common: &Common, arrival: Arrival) -> Option<Arrival> {
     })
 }
 
-/// Hands a client to the worker, of this session or a later one: nothing of it was passed on. Returned as of [`serve_here`].
+/// Passes a client to the worker of this session or a later one, since none of its bytes were forwarded yet. Returns the client as
+/// [`serve_here`] does.
 async fn show_in(common: &Common, mut arrival: Arrival) -> Option<Arrival> {
     let mut door = common.door.subscribe();
     loop {
@@ -419,16 +428,16 @@ async fn show_in(common: &Common, mut arrival: Arrival) -> Option<Arrival> {
             Ok(()) => return None,
             Err(back) => arrival = back.0,
         }
-        // That worker is gone; its successor, or that there is none, is told.
+        // That worker is gone. Wait until `door` shows its successor, or that there is none.
         if door.changed().await.is_err() {
             return None;
         }
     }
 }
 
-/// Tells a client why it is not served. Nothing of it was read.
+/// Sends a client the error that says why it is not served. None of its commands was forwarded.
 async fn turn_away(env: &Env, mut conn: Box<dyn Conn>, error: &str) {
     let line = format!("-{error}\r\n");
-    // The line fits any socket's buffer; a client that does not even take that is not waited for.
+    // The line fits any socket's buffer. Don't wait for a client that does not even accept that.
     let _ = env.timeout(CLIENT_LINGER, conn.write_all(line.as_bytes())).await;
 }

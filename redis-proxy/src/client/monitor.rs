@@ -1,40 +1,42 @@
-//! What MONITOR does not show: commands of the proxy's own.
+//! Hides the proxy's own commands from MONITOR.
 //!
-//! Decides by a line's text alone, as [`super::own_commands`] has it.
-//! AUTH, of which the server shows no argument, stands right before such a one: so it waits for the next line.
-//! Promises that a client's line is shown as the server sent it, but that a WAIT is shown as one. Must not know a connection.
+//! A line's text alone decides, by the rules in [`super::own_commands`]. The server shows no argument of AUTH, and the proxy's AUTH comes
+//! right before one of its marked commands. So an AUTH line waits for the next line.
+//!
+//! A client's line is shown as the server sent it, except that the script that replaces a WAIT is shown as that WAIT. This module must not
+//! know a connection.
 
 use super::own_commands::{OwnCommands, is_marked};
 use bytes::BytesMut;
 use redoubt_resp::reply::FrameEnd;
 
-/// How AUTH is shown.
+/// How MONITOR shows AUTH.
 const AUTH: &[u8] = b"\"AUTH\" \"(redacted)\" \"(redacted)\"";
-/// A line of the proxy's own at most, bytes: time, address, and three words.
+/// The longest line for one of the proxy's commands: time, address and three words.
 const OWN_LINE_BYTES_MAX: usize = 512;
 
-/// What is known of the frame in progress.
+/// The state of the frame in progress.
 #[derive(Debug)]
 enum Frame {
-    /// It may be a line of the proxy's own: its beginning, not yet passed on.
+    /// The start of a frame that may show one of the proxy's commands. It is held back.
     Undecided(BytesMut),
-    /// It is passed on as it comes.
+    /// The frame is passed on as it arrives.
     Passing,
 }
 
-/// Goes over a server's answers and leaves lines out.
+/// A filter that removes lines from a server's replies.
 #[derive(Debug)]
 pub struct Monitor {
     frame: Frame,
     own: OwnCommands,
     /// Whether the proxy's own connections authenticate.
     authenticates: bool,
-    /// An AUTH that may be the proxy's, if that was the last line.
+    /// The previous line, if it was an AUTH that may be the proxy's.
     auth: Option<BytesMut>,
 }
 
 impl Monitor {
-    /// Begins at a frame's first byte, or within a frame. `authenticates` says whether the proxy's own connections do.
+    /// Starts at a frame boundary or inside a frame. `authenticates` says whether the proxy's own connections log in.
     pub fn new(at_boundary: bool, authenticates: bool) -> Self {
         let frame = if at_boundary {
             Frame::Undecided(BytesMut::new())
@@ -49,7 +51,7 @@ impl Monitor {
         }
     }
 
-    /// Appends to `out` what is shown of `bytes`, in which `frames` end.
+    /// Appends the visible part of `bytes` to `out`. `frames` lists the frames that end in `bytes`.
     pub fn show(&mut self, bytes: &[u8], frames: &[FrameEnd], out: &mut BytesMut) {
         let mut start = 0;
         for frame in frames {
@@ -96,9 +98,9 @@ impl Monitor {
             return;
         }
         if self.own.is_next(from, command) {
-            // Left out.
+            // Hide the line.
         } else if let Some(at) = find(command, super::wait::SHOWN_BEFORE) {
-            // What the client asked for stands behind the script that answers it.
+            // The client's command follows the script that answers it.
             let begin = frame.len() - 2 - command.len();
             out.extend_from_slice(&frame[..begin]);
             out.extend_from_slice(&command[at..]);
@@ -109,13 +111,13 @@ impl Monitor {
     }
 }
 
-/// The index behind the first of `beginnings` with which `text` begins.
+/// Returns the length of the first of `beginnings` that `text` starts with.
 fn find(text: &[u8], beginnings: [&str; 2]) -> Option<usize> {
     let found = beginnings.iter().find(|b| text.starts_with(b.as_bytes()));
     found.map(|b| b.len())
 }
 
-/// Where a line comes from, and its command: `+1700000000.123456 [0 127.0.0.1:5000] "PING"`.
+/// Returns the origin and the command of a line such as `+1700000000.123456 [0 127.0.0.1:5000] "PING"`.
 fn line_of(frame: &[u8]) -> Option<(&[u8], &[u8])> {
     let text = frame.strip_prefix(b"+")?.strip_suffix(b"\r\n")?;
     let time = text

@@ -1,7 +1,7 @@
-//! Clients with a server connection of their own: how they come to it, and how they leave it.
+//! Moves clients to a dedicated connection and back.
 //!
-//! Promises that a client that comes from a shared connection goes on behind its last command there, as whom it was there, and
-//! that nothing of a client has been read when it is told that there is no connection for it.
+//! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. When a client
+//! gets the error that there is no connection for it, none of its pending commands has been executed.
 
 use super::budget::warn_of_eviction;
 use super::connection::{Connection, Ended};
@@ -22,28 +22,28 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A client on its way to a connection of its own.
+/// A client that is moving to a dedicated connection.
 pub(super) struct Moving {
     pub(super) arrival: Arrival,
     pub(super) moved: Moved,
-    /// A connection, if one was at hand.
+    /// A spare connection, if one was available.
     pub(super) spare: Option<Proven>,
 }
 
-/// Where a client that moves stands among its requests.
+/// A moving client's position in its requests.
 pub(super) struct Moved {
-    /// Has the bytes of `first`.
+    /// The scanner, which holds the bytes of `first`.
     pub(super) scanner: RequestScanner,
-    /// Its next command, if that was looked at.
+    /// The client's next command, if its head was already scanned.
     pub(super) first: Option<RequestHead>,
     pub(super) plain: Arc<Plain>,
-    /// Answers that were released and that it has not taken.
+    /// Released replies that the client has not yet taken.
     pub(super) owed: BytesMut,
-    /// What it has said since, while the server was busy.
+    /// The state that the client set up while the server was busy.
     pub(super) desk: Desk,
 }
 
-/// Serves a client over a connection of its own that comes from a shared one. Returned is one that goes back.
+/// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing.
 pub(super) async fn serve_own(
     common: Arc<Common>,
     session: Arc<Session>,
@@ -58,15 +58,15 @@ pub(super) async fn serve_own(
     go_on(&common, session, proven, moving).await
 }
 
-/// Serves a client over a connection of its own from the beginning, under this session or a later one if nothing of it was read
-/// yet. Returned is one that came too late for that: another cell serves by now.
+/// Serves a client over a dedicated connection from the start. If the session ends before any of its commands was read, a later session
+/// serves it. Returns the client if another cell serves by now.
 pub(super) async fn serve_alone(common: &Common, arrival: Arrival) -> Option<Arrival> {
     let mut moving = Moving {
         arrival,
         moved: Moved {
             scanner: RequestScanner::new(),
             first: None,
-            // By this nothing is plain: nobody goes back who does not come from there.
+            // An empty table has no plain commands, so the client never moves to a shared connection.
             plain: Arc::default(),
             owed: BytesMut::new(),
             desk: Desk::default(),
@@ -96,7 +96,7 @@ pub(super) async fn serve_alone(common: &Common, arrival: Arrival) -> Option<Arr
     None
 }
 
-/// Serves a client over the connection that was found for it, or tells it why there is none.
+/// Serves a client over the connection that was found for it, or sends it the reason why there is none.
 async fn go_on(
     common: &Common,
     session: Arc<Session>,
@@ -106,7 +106,7 @@ async fn go_on(
     let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
     let mut proven = match proven {
         Ok(proven) => proven,
-        // In the midst of answers the line would be taken for one of them, or for a part of it.
+        // While replies are owed, the client would mistake the error for one of them, or for part of one.
         Err(Some(error)) if moving.moved.owed.is_empty() => {
             turn_away(&common.env, arrival.conn, &error).await;
             return None;
@@ -127,7 +127,7 @@ async fn go_on(
     serve_proven(common, session, proven, arrival, moving.moved).await
 }
 
-/// Has a client's own connection begin as the client left off elsewhere.
+/// Restores the client's names and RESP version on its dedicated connection.
 async fn introduce(
     proven: &mut Proven,
     names: &Names,
@@ -143,7 +143,7 @@ async fn introduce(
     }
     let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
     let answers = proven.control.call_all(&commands, deadline).await?;
-    // What the server says of a name decides nothing.
+    // The replies to the names don't matter.
     let granted =
         protocol == Protocol::Resp2 || answers.first().and_then(version_of) == Some(Protocol::Resp3);
     if granted {
@@ -153,10 +153,10 @@ async fn introduce(
     }
 }
 
-/// Proves a connection to this session's server, however often that fails.
+/// Retries until it has a proven connection to this session's server.
 ///
 /// # Errors
-/// The server's own error when it takes no connection, `None` when the session is over.
+/// The server's own error when it refuses the connection. `None` when the session is over.
 pub(super) async fn prove_within(common: &Common, session: &Session) -> Result<Proven, Option<String>> {
     while session.ended().is_none() {
         match prove_for_client(session, &common.env).await {
@@ -172,7 +172,7 @@ pub(super) async fn prove_within(common: &Common, session: &Session) -> Result<P
     Err(None)
 }
 
-/// Serves a client over a proven connection. Returned is one that needs it no more.
+/// Serves a client over a proven connection. Returns the client if it no longer needs that connection.
 async fn serve_proven(
     common: &Common,
     session: Arc<Session>,
@@ -221,7 +221,7 @@ async fn serve_proven(
     }
 }
 
-/// Which version of RESP is spoken on a connection on which nothing is under way; `None` if the server does not say.
+/// Asks an idle connection for its RESP version. Returns `None` if the server does not report it.
 async fn protocol_at(common: &Common, upstream: Box<dyn Conn>) -> Option<Protocol> {
     let mut control = Control::over(&common.env, upstream);
     let answer = control.call(&[b"HELLO"], common.options.release_deadline).await;

@@ -1,19 +1,19 @@
-//! Which commands are the proxy's own, where the server tells of all.
+//! Recognises the proxy's own commands in output that lists the commands of all clients.
 //!
-//! Decides by a command's text, as the server shows it, and by where it came from: every command that the proxy sends for itself
-//! ends with a word of its own ([`OWN`](crate::upstream::OWN)), which the server does not mind and repeats, or follows one that
-//! does, on the same connection. Who writes that word into their own commands hides those, and no others.
+//! It uses a command's text, as the server shows it, and its origin. Every command of the proxy either ends with a marker word
+//! ([`OWN`](crate::upstream::OWN)), or follows such a command on the same connection. The server ignores the word but shows it. A client
+//! that uses the word hides only its own commands.
 
 use std::collections::VecDeque;
 
-/// How the end of an own command is shown, if it is one of these.
+/// The end of a marked command, as the server shows it. The command must also start with one of `OWN_BEGINS`.
 const OWN_END: &[u8] = b" \"redoubt\"";
 const OWN_BEGINS: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
-/// What follows some of those, and can't carry the word. Not all that the server is told is shown everywhere.
+/// The commands that follow a marked command and can't carry the word. The server does not show all of them in every output.
 const FOLLOWERS: [(&[u8], Followers); 5] = [
-    // A connection that is proven.
+    // The proof of a connection.
     (b"\"INFO\" \"server\" \"redoubt\"", &[b"\"CLIENT\" \"INFO\""]),
-    // Capture's.
+    // The capture link.
     (
         b"\"INFO\" \"default\" \"redoubt\"",
         &[
@@ -23,9 +23,9 @@ const FOLLOWERS: [(&[u8], Followers); 5] = [
             b"\"PING\"",
         ],
     ),
-    // One that is given to clients.
+    // A connection that is handed to clients.
     (b"\"INFO\" \"reset\" \"redoubt\"", &[b"\"RESET\""]),
-    // The one that clients share, when it has just been made.
+    // A new shared connection.
     (b"\"PING\" \"redoubt\"", &[b"\"COMMAND\""]),
     (
         b"\"ECHO\" \"shared redoubt\"",
@@ -36,15 +36,15 @@ const FOLLOWERS: [(&[u8], Followers); 5] = [
         ],
     ),
 ];
-/// Connections at most of which is known that the proxy's own commands may follow: of those that were heard of last.
+/// The most connections on which followers are expected. The most recent ones are kept.
 const RECENT_MAX: usize = 16;
 
 type Followers = &'static [&'static [u8]];
 
-/// Goes over commands in the order in which the server executed them.
+/// A filter over commands, in the order in which the server executed them.
 #[derive(Debug, Default)]
 pub(super) struct OwnCommands {
-    /// Where own commands came from, and what may follow them there; the last heard of last.
+    /// The origin of each recent marked command and its possible followers, oldest first.
     recent: VecDeque<(Vec<u8>, Followers)>,
 }
 
@@ -77,9 +77,9 @@ impl OwnCommands {
     }
 }
 
-/// Whether the command ends with the proxy's word, and is one that the proxy sends.
+/// Whether the command is one that the proxy sends, and ends with its marker word.
 pub(super) fn is_marked(command: &[u8]) -> bool {
     let is_word = command.ends_with(OWN_END) && OWN_BEGINS.iter().any(|begin| command.starts_with(begin));
-    // The number of a flight.
+    // The number of a pipeline batch.
     is_word || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
 }

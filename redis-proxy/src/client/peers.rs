@@ -1,8 +1,8 @@
-//! What a client's command must leave alone at the session's server: the proxy's own connections, and the users that they have.
+//! Tracks the proxy's own server connections and their users, which a client's command must not touch.
 //!
-//! Promises that each of them is known from when the server has told its id until it is closed. One that is just being made is
-//! not, and one that a client gets is the client's: whoever ends the former only has it made again. One per session, since ids
-//! mean something in one process only.
+//! Each connection is registered from when the server reports its id until it is closed. A connection that is still being opened is not
+//! registered: if a client kills it, the proxy just opens another. A connection that a client receives belongs to that client. Each session
+//! has its own registry, since ids are valid only in one server process.
 
 use super::faults::Faults;
 use crate::upstream::DEFAULT_USER;
@@ -11,30 +11,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The name at the server of a connection that clients share: for people who read `CLIENT LIST`. The others have none.
+/// The name of a shared connection, for people who read `CLIENT LIST`. The proxy's other connections have no name.
 pub const SHARED_NAME: &str = "redoubt-shared";
 
-/// What one of the proxy's own connections is for.
+/// The purpose of one of the proxy's own connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It asks for the proxy, or is kept at hand for a client.
+    /// It carries the proxy's own commands, or is a spare for a client.
     Asks,
     /// Clients share it.
     Shared,
-    /// The master's stream comes over it; the server shows it as a replica that listens on this port.
+    /// It carries the master's stream. The server shows it as a replica that listens on this port.
     Captures(u16),
 }
 
 /// One of the proxy's own connections, as the server sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnConnection {
-    /// Its id.
+    /// The client id at the server.
     pub id: u64,
-    /// Where it comes from.
+    /// The proxy's end of the connection.
     pub addr: String,
-    /// Where it leads to.
+    /// The server's end of the connection.
     pub laddr: String,
-    /// What it is for.
+    /// The connection's purpose.
     pub purpose: Purpose,
 }
 
@@ -51,7 +51,7 @@ struct Shared {
     faults: Option<Faults>,
 }
 
-/// Has a connection be known as the proxy's own, until it is dropped.
+/// A guard that marks a connection as the proxy's own until it is dropped.
 #[derive(Debug)]
 pub struct Registered {
     peers: Peers,
@@ -59,7 +59,7 @@ pub struct Registered {
 }
 
 impl OwnConnection {
-    /// The connection that was answered so when it asked `CLIENT INFO`: `id=7 addr=127.0.0.1:5000 laddr=… …`.
+    /// Parses a connection's reply to `CLIENT INFO`: `id=7 addr=127.0.0.1:5000 laddr=… …`.
     pub fn of(client_info: &Value, purpose: Purpose) -> Option<Self> {
         let text = client_info.as_str()?;
         let field = |name: &str| {
@@ -74,20 +74,20 @@ impl OwnConnection {
         })
     }
 
-    /// Whether everything that comes from this address comes over it. Connections of a socket in the file system have one in common.
+    /// Whether `addr` is the address of this connection and of no other. The connections of a unix socket share one address.
     pub fn is_all_from(&self, addr: &[u8]) -> bool {
         let is_alone = self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0);
         is_alone && self.addr.as_bytes() == addr
     }
 
-    /// Whether the server shows it as the replica at this address.
+    /// Whether the server shows this connection as the replica at this address.
     pub fn is_replica_at(&self, ip: &str, port: &str) -> bool {
         let Purpose::Captures(own_port) = self.purpose else {
             return false;
         };
         let own_ip = match self.addr.parse::<SocketAddr>() {
             Ok(addr) => addr.ip().to_string() == ip,
-            // Over a socket in the file system it has no address, which servers word differently.
+            // A unix socket has no IP address, and servers differ in what they show instead.
             Err(_) => ip.parse::<std::net::IpAddr>().is_err(),
         };
         own_ip && port.parse() == Ok(own_port)
@@ -95,7 +95,7 @@ impl OwnConnection {
 }
 
 impl Peers {
-    /// None yet, to a server to which the proxy speaks as `own_user`.
+    /// Creates an empty registry for a server where the proxy logs in as `own_user`.
     pub fn new(own_user: &str) -> Self {
         let peers = Peers {
             shared: Arc::default(),
@@ -104,28 +104,28 @@ impl Peers {
         peers
     }
 
-    /// `user` is one on whose connections the proxy relies, too.
+    /// Records that the proxy also relies on the connections of `user`.
     pub fn guard(&self, user: &str) {
         self.lock().guarded.insert(user.as_bytes().to_vec());
     }
 
-    /// Whether the proxy relies on connections of the user `name`: it may neither be changed nor have its connections ended.
+    /// Whether the proxy relies on connections of the user `name`. Clients may neither change that user nor kill its connections.
     pub fn guards(&self, name: &[u8]) -> bool {
         self.lock().guarded.contains(name)
     }
 
-    /// The server's version has these faults. Whether that was not known yet.
+    /// Records the faults of the server's version. Returns whether they were unknown before.
     pub fn set_faults(&self, faults: Faults) -> bool {
         self.lock().faults.replace(faults).is_none()
     }
 
-    /// What the server's version does wrong. Everything that any does, as long as it is not known.
+    /// Returns the faults of the server's version, or all faults while the version is unknown.
     pub fn faults(&self) -> Faults {
         self.lock().faults.unwrap_or_default()
     }
 
-    /// Takes in one of the proxy's own connections. What is returned MUST be dropped before the connection is closed, or another
-    /// may have its address.
+    /// Registers one of the proxy's own connections. The guard MUST be dropped before the connection is closed, because another connection
+    /// may then get its address.
     pub fn register(&self, own: OwnConnection) -> Registered {
         let id = own.id;
         self.lock().own.insert(id, own);
@@ -135,7 +135,7 @@ impl Peers {
         }
     }
 
-    /// The proxy's own connections, as they are now.
+    /// Returns the proxy's current connections.
     pub fn own(&self) -> Vec<OwnConnection> {
         self.lock().own.values().cloned().collect()
     }
@@ -152,7 +152,7 @@ impl Default for Peers {
 }
 
 impl Registered {
-    /// The same connection is for something else from now on.
+    /// Changes the connection's purpose.
     pub fn set_purpose(&self, purpose: Purpose) {
         if let Some(own) = self.peers.lock().own.get_mut(&self.id) {
             own.purpose = purpose;

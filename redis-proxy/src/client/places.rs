@@ -1,4 +1,4 @@
-//! How many clients there may be, and are.
+//! Limits and counts the connected clients.
 
 use super::budget::{Budget, Charge};
 use super::presence::{Presence, Present};
@@ -7,19 +7,19 @@ use redoubt_types::limits::REPLY_BYTES_MAX;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// One client's place, until it is gone: clients move from task to task, and it with them.
+/// One client's place. It moves with the client from task to task, until the client leaves.
 #[derive(Debug)]
 pub(super) struct Permit {
     _place: OwnedSemaphorePermit,
     _seat: Seat,
-    /// Among those of the session that serves it, if one does.
+    /// Counts the client in the session that serves it, if any.
     present: Option<Present>,
-    /// The memory that its replies take.
+    /// The memory that the client's replies use.
     pub(super) charge: Charge,
 }
 
 impl Permit {
-    /// A session with this presence serves the client from here on.
+    /// Counts the client in the session that owns `presence`.
     pub(super) fn enter(&mut self, presence: &Presence) {
         self.present.get_or_insert_with(|| presence.enter());
     }
@@ -34,7 +34,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// So many.
+    /// Creates `clients_max` places.
     pub fn new(clients_max: usize) -> Self {
         let all = u32::try_from(clients_max).unwrap_or(u32::MAX);
         Places {
@@ -51,17 +51,17 @@ impl Places {
         Places { budget, ..self }
     }
 
-    /// The bytes of replies that count against that budget.
+    /// Returns the bytes of replies that count against the memory budget.
     pub fn reply_bytes(&self) -> u64 {
         self.budget.used() as u64
     }
 
-    /// How many are taken.
+    /// Returns the number of places in use.
     pub fn taken(&self) -> u64 {
         u64::from(self.all).saturating_sub(self.free.available_permits() as u64)
     }
 
-    /// One of them, if any is free.
+    /// Takes a place, if one is free.
     pub(super) fn take(&self, seat: Seat) -> Option<Permit> {
         let place = self.free.clone().try_acquire_owned().ok()?;
         Some(Permit {

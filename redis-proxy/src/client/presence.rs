@@ -1,26 +1,26 @@
-//! Which clients a session has, for whoever waits until they have left.
+//! Counts a session's clients, so that a task can wait until all have left.
 
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// How many are there.
+/// The number of a session's clients.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Presence(Arc<watch::Sender<usize>>);
 
-/// One who is there, until it is dropped.
+/// A guard that counts one client until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Present(Presence);
 
 impl Presence {
-    /// One more is there.
+    /// Counts one more client.
     pub(crate) fn enter(&self) -> Present {
         self.0.send_modify(|there| *there += 1);
         Present(self.clone())
     }
 
-    /// Waits until nobody is.
+    /// Waits until no client is left.
     pub(crate) async fn all_left(&self) {
-        // The sender is here: it can't be gone.
+        // This can't fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|there| *there == 0).await;
     }
 }

@@ -1,6 +1,6 @@
-//! Picks a client's replies from the server's bytes on the stale-reads port. Pure.
+//! Picks a client's replies from the server's bytes on the stale-reads port. It does no I/O.
 //!
-//! One command is under way at a time. The proxy adds commands of its own, and removes their replies:
+//! One command is in flight at a time. The proxy adds commands of its own, and removes their replies:
 //!
 //! | the client sends | the server gets | why |
 //! |---|---|---|
@@ -37,7 +37,7 @@ pub(super) struct Replies {
     pub(super) awaited: Awaited,
     marker: String,
     scanner: ReplyScanner,
-    /// While a frame passes in pieces: whether it is the awaited reply.
+    /// While a frame passes in pieces, whether it is the awaited reply.
     within: Option<bool>,
     /// Whether the command before the awaited marker has got an error or a simple reply.
     is_answered: bool,
@@ -94,7 +94,7 @@ impl Replies {
         Ok(())
     }
 
-    /// Takes the reply to `INFO`, or an error that may be the marker's.
+    /// Handles the reply to `INFO`, or an error that may be the marker's.
     fn take_own(
         &mut self,
         value: &Value,

@@ -1,7 +1,7 @@
-//! A connection's side towards the client: what it sends is read, and what the server gets of it is decided.
+//! Reads a dedicated connection's client, and decides which of its bytes the server gets.
 //!
-//! Promises that nothing is passed on before its turn, or while clients have paused it; and that who has to wait is still
-//! listened to, if only to learn that it is gone.
+//! No request is forwarded before its turn, or while a CLIENT PAUSE covers it. A waiting client is still read, if only to detect that it
+//! has left.
 
 use super::{ClientRead, Connection, Ended, Step, UpstreamWrite, poll_read};
 use crate::client::requests::{Doubt, Offence};
@@ -28,7 +28,7 @@ impl Connection {
         }
     }
 
-    /// Reads the client and decides what the server gets.
+    /// Reads the client and queues its requests for the server.
     pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
         if self.client_read_side == ClientRead::Ended || full || self.pause_spreads.is_some() {
@@ -36,13 +36,13 @@ impl Connection {
         }
         if let Some(pause) = &mut self.pause {
             if pause.as_mut().poll(cx).is_pending() {
-                // What came behind a CLIENT PAUSE is still to be passed on.
+                // The requests after a CLIENT PAUSE must still be forwarded.
                 let rest = !self.requests.is_paused() && !self.input.is_empty();
                 return if rest { Step::Idle } else { self.end_drain(cx) };
             }
             self.pause = None;
         }
-        // A request that a client has paused may wait for any time.
+        // A request that CLIENT PAUSE holds has no deadline.
         let paused = self.paused.poll(cx);
         if paused == Some(Kind::All) {
             self.waits_since = None;
@@ -65,7 +65,7 @@ impl Connection {
         let has_asked = std::mem::take(&mut self.has_asked);
         let server_is = self.session.hold.server_is(self.env.now());
         self.requests.server_is(match server_is {
-            // However long ago it was answered by now.
+            // The barrier that this client waited for counts, however old it is by now.
             ServerIs::Unasked if has_asked => ServerIs::Free,
             known => known,
         });
@@ -111,7 +111,7 @@ impl Connection {
         }
     }
 
-    /// Reads the client, as much as there is room for.
+    /// Reads as many of the client's bytes as fit into `input`.
     fn hear(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let heard = poll_read(&mut self.client, &mut self.input, cx);
         if matches!(heard, Poll::Ready(Ok(1..))) {
@@ -134,23 +134,23 @@ impl Connection {
         Step::Progress
     }
 
-    /// The proxy is to stop: reads what the client has sent by now. Nothing that it sends later is read, so that its answers
-    /// come to an end, and nothing of that is executed.
+    /// Begins to drain: reads what the client has sent so far. Later requests are neither read nor executed, so that the replies come to an
+    /// end.
     pub(super) fn begin_drain(&mut self, cx: &mut Context<'_>) {
         self.drain = Some(self.env.timer(DRAIN_WAITING_MAX));
         while self.client_read_side == ClientRead::Requests && self.input.len() < CLIENT_READ_BYTES_MAX {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.hear(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => {}
-                // Its end, or that it is gone, is found out when it is written to.
+                // The next write detects a client that has closed or is gone.
                 Poll::Ready(_) | Poll::Pending => break,
             }
         }
     }
 
-    /// Everything that may be passed on has been, if the proxy is to stop: closes the server's side once the client has its
-    /// answers. A command that waits for something may never have one: it ends with its connection, as when a client goes.
-    /// What the server sends until then is delivered in any case.
+    /// While draining, closes the write side to the server once the client has its replies. Call it after all allowed requests were
+    /// forwarded. A blocked command may never get a reply, so it ends with its connection, as when a client leaves. All replies that the
+    /// server sends until then are delivered.
     pub(super) fn end_drain(&mut self, cx: &mut Context<'_>) -> Step {
         let Some(waited) = &mut self.drain else {
             return Step::Idle;
@@ -167,14 +167,14 @@ impl Connection {
         Step::Progress
     }
 
-    /// Reads a little that is not passed on yet: a request that waits for its turn counts for the deadline as a
-    /// reply does. Whoever sent it may be gone long since, and nothing of it has been executed.
+    /// Reads a little without forwarding it. A request that waits for its turn counts for the deadline, as a held reply does. Its client
+    /// may have left long ago, and none of it has been executed.
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
         if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.hear(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
-                // It is read again when what came before it was passed on.
+                // A close is read again after the earlier bytes were forwarded.
                 Poll::Ready(Ok(_)) | Poll::Pending => {}
                 Poll::Ready(Err(_)) => return Step::Close(Ended::Dropped("the client is gone")),
             }
@@ -182,7 +182,7 @@ impl Connection {
         Step::Idle
     }
 
-    /// Moves what can be decided from input to outbound; whether that was anything.
+    /// Moves the requests that can be decided from `input` to `outbound`. Returns whether it made progress.
     pub(super) fn pass_requests(&mut self) -> bool {
         if self.client_read_side == ClientRead::EndOnly {
             self.input.clear();

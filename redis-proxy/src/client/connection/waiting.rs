@@ -1,4 +1,4 @@
-//! Closes a client that waits for news which another cell may have by now (H30).
+//! Closes a client that waits for messages, once another cell may have taken over (H30).
 
 use super::{ClientRead, Connection, Ended, UpstreamWrite};
 use std::task::Context;

@@ -1,18 +1,18 @@
-//! Whom a `CLIENT KILL` would end: whether one of the proxy's own connections can be among them.
+//! Decides whether a `CLIENT KILL` could close one of the proxy's own connections.
 //!
-//! A server ends those for whom all filters hold. So the proxy's own are safe if, for each of them, one filter does not.
-//! What a filter asks about that is not known of a connection may hold. A command that is written wrong ends nobody, on any
-//! server: it is the server's to complain of, as are filters that are not known here.
+//! A server closes the connections that match all filters. So the proxy's connections are safe if each of them fails at least one filter. A
+//! filter on a property that the proxy does not know may match. A malformed command closes nothing on any server, so the server gets it and
+//! returns the error. Unknown filters are treated the same way.
 
 use crate::client::peers::{OwnConnection, Peers, Purpose, SHARED_NAME};
 use bytes::Bytes;
 use std::net::SocketAddr;
 
-/// One filter, and for newer servers all of its values.
+/// One filter with its values. Newer servers accept several values.
 struct Filter<'a> {
-    /// In lower case, without what turns it around.
+    /// The name in lower case, without the prefix `not-`.
     name: Vec<u8>,
-    /// It holds for all others instead.
+    /// Whether the filter is negated.
     is_not: bool,
     values: &'a [Bytes],
 }
@@ -28,16 +28,16 @@ pub(super) fn is_own_id(arg: &[u8], peers: &Peers) -> bool {
     number(arg).is_some_and(|id| peers.own().iter().any(|own| own.id == id))
 }
 
-/// Whether a `CLIENT KILL` with these arguments may end one of the proxy's own connections.
+/// Whether a `CLIENT KILL` with these arguments may close one of the proxy's own connections.
 pub(super) fn may_end_own(args: &[Bytes], peers: &Peers) -> bool {
     match args {
         [] => false,
-        // The old form. An address that is all connections' of a socket in the file system is the proxy's own, too.
+        // The old form. All connections of a unix socket have the same address, including the proxy's own.
         [addr] => peers.own().iter().any(|own| own.addr.as_bytes() == addr),
         _ => read(args).is_some_and(|filters| {
             let may_end = |own: &OwnConnection| {
                 filters.iter().all(|filter| {
-                    // Of one that stands there twice a server may take the last, or both.
+                    // If a filter appears twice, a server may apply the last one or both.
                     let mut same = filters.iter().filter(|other| other.is_like(filter));
                     same.any(|other| may_hold(other, own, peers))
                 })
@@ -47,7 +47,7 @@ pub(super) fn may_end_own(args: &[Bytes], peers: &Peers) -> bool {
     }
 }
 
-/// The filters, `None` when a server does not take them.
+/// Parses the filters. Returns `None` if a server would refuse them.
 fn read(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
     let mut filters = Vec::new();
     while let [name, rest @ ..] = args {
@@ -57,7 +57,7 @@ fn read(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
             None => (name, false),
         };
         let count = match &*name {
-            // Some servers take several.
+            // Some servers accept several ids.
             b"id" => rest.iter().take_while(|value| number(value).is_some()).count(),
             b"addr" | b"laddr" | b"user" | b"name" | b"lib-name" | b"lib-ver" | b"capa" | b"ip"
             | b"flags" => 1,
@@ -88,7 +88,7 @@ fn is_type(value: &[u8]) -> bool {
     TYPES.iter().any(|of| value.eq_ignore_ascii_case(of))
 }
 
-/// Whether a filter may hold for one of the proxy's own connections.
+/// Whether a filter may match the proxy's connection `own`.
 fn may_hold(filter: &Filter<'_>, own: &OwnConnection, peers: &Peers) -> bool {
     let known = |wanted| {
         let mut values = filter.values.iter();
@@ -101,7 +101,7 @@ fn may_hold(filter: &Filter<'_>, own: &OwnConnection, peers: &Peers) -> bool {
     }
 }
 
-/// Whether a filter's value is that of the connection, if that is known.
+/// Whether `own` has `value` for the filter `name`. `None` if that is unknown.
 fn holds(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> Option<bool> {
     let captures = matches!(own.purpose, Purpose::Captures(_));
     match name {
@@ -122,14 +122,14 @@ fn holds(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> Optio
             let own_addr: SocketAddr = own.addr.parse().ok()?;
             Some(own_addr.ip().to_string().as_bytes() == value)
         }
-        // It has neither of its own, and stays where it began.
+        // The proxy sets no library name or version, and never selects another database.
         b"lib-name" | b"lib-ver" => Some(value.is_empty()),
         b"db" => Some(value == b"0"),
         _ => None,
     }
 }
 
-/// A positive number, as strictly as the server reads it.
+/// Parses a positive number as strictly as the server does.
 fn number(arg: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(arg).ok()?;
     text.parse::<u64>()

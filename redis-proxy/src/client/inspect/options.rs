@@ -1,10 +1,10 @@
-//! Options that have no fixed place: where they may stand, and where a word like them is a client's own.
+//! Finds options that have no fixed position, without mistaking a client's data for them.
 //!
-//! Each answers `None` when what would tell is not shown.
+//! Each function returns `None` when the head does not show the deciding argument.
 
 use redoubt_resp::request::RequestHead;
 
-/// Whether an `XADD` has `IDMP` or `IDMPAUTO` among its options, which come in any order and end where the entry's id stands.
+/// Whether an `XADD` has `IDMP` or `IDMPAUTO` among its options. They come in any order, before the entry's id.
 pub(super) fn recognises_duplicates(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
@@ -15,7 +15,7 @@ pub(super) fn recognises_duplicates(head: &RequestHead) -> Option<bool> {
         }
         at += match () {
             () if is(&["nomkstream", "keepref", "delref", "acked", "=", "~"]) => 1,
-            // With a value, which may be preceded by `=` or `~`.
+            // These take a value, which `=` or `~` may precede.
             () if is(&["maxlen", "minid", "limit"]) => {
                 let exactness = head.is(at + 1, "=") || head.is(at + 1, "~");
                 2 + usize::from(exactness)
@@ -26,7 +26,7 @@ pub(super) fn recognises_duplicates(head: &RequestHead) -> Option<bool> {
     Some(false)
 }
 
-/// Whether an `HGETEX` has `PERSIST`, before its fields or behind them.
+/// Whether an `HGETEX` has `PERSIST`, before or after its fields.
 pub(super) fn takes_time_away(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
@@ -36,7 +36,7 @@ pub(super) fn takes_time_away(head: &RequestHead) -> Option<bool> {
         }
         at += if head.is(at, "fields") {
             let count = std::str::from_utf8(head.arg(at + 1)).ok();
-            // With a wrong number of fields it does nothing.
+            // With an invalid field count the command does nothing.
             let count = count.and_then(|n| n.parse::<u32>().ok()).unwrap_or(0);
             2 + count as usize
         } else {

@@ -5,8 +5,8 @@ use bytes::BytesMut;
 use redoubt_resp::request::{RequestEvent, RequestScanner};
 use redoubt_resp::stream::encode_command;
 
-/// The verdict on a command in a server's words, in front of which the proxy has two connections of its own: 43 from
-/// `127.0.0.1:5001`, and capture's, 44 from `127.0.0.1:5002`.
+/// Returns the verdict on a command in wire format. The proxy has two connections of its own: 43 from `127.0.0.1:5001`, and the capture
+/// link, 44 from `127.0.0.1:5002`.
 fn judged_bytes(bytes: &[u8], peers: &Peers) -> Verdict {
     let own = |id, purpose| {
         peers.register(OwnConnection {
@@ -24,7 +24,7 @@ fn judged_bytes(bytes: &[u8], peers: &Peers) -> Verdict {
     }
 }
 
-/// The verdict on a command whose arguments are the words of `line`.
+/// Returns the verdict on a command whose arguments are the words of `line`.
 fn judged(line: &str) -> Verdict {
     let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     judged_args(&args)
@@ -34,7 +34,7 @@ fn judged_args(args: &[&[u8]]) -> Verdict {
     judged_by(args, Faults::default())
 }
 
-/// The same, in front of a server with these faults.
+/// Returns the verdict on a command for a server with these faults.
 fn judged_by(args: &[&[u8]], faults: Faults) -> Verdict {
     let mut bytes = BytesMut::new();
     encode_command(args, &mut bytes);
@@ -163,10 +163,10 @@ fn users_that_the_proxy_does_not_use_are_the_clients_own_business() {
         "CLIENT KILL USER redoubt SKIPME yes",
         "ACL SETUSER Redoubt on",
     ] {
-        // The names of users are exact.
+        // User names are case-sensitive.
         assert_eq!(refused(line), !line.contains("Redoubt"), "{line}");
     }
-    // Those who share a connection have the default user there.
+    // Shared connections use the default user.
     peers.guard("default");
     for line in of_default {
         assert!(refused(line), "{line}");
@@ -210,7 +210,7 @@ fn everything_else_is_the_servers_own_business() {
         "CLIENT UNBLOCK 42 TIMEOUT",
         "CLIENT UNBLOCK",
         "CLIENT KILL ID 42",
-        // Nobody's, or written wrong.
+        // These match none of the proxy's connections, or are malformed.
         "CLIENT KILL ID 99",
         "CLIENT KILL ID x",
         "CLIENT KILL ID -43",
@@ -223,7 +223,7 @@ fn everything_else_is_the_servers_own_business() {
         "CLIENT UNBLOCK 99",
         "CLIENT UNBLOCK x",
         "CLIENT TRACKING ON REDIRECT 42",
-        // Not one of those for whom all of it holds.
+        // None of the proxy's connections matches all filters.
         "CLIENT KILL TYPE normal NOT-ID 43",
         "CLIENT KILL ID 42 ADDR 127.0.0.1:5000 SKIPME no MAXAGE 1",
         "CLIENT KILL ID 43 TYPE replica",
@@ -281,7 +281,7 @@ fn a_script_is_judged_by_all_of_its_code_and_by_nothing_else() {
         judged_args(&[b"EVAL", long.as_bytes(), b"0", script.as_bytes()]),
         Verdict::Forward
     );
-    // One that is larger than what is held is judged by its first bytes, as they come.
+    // A script that is too large to hold is judged by its first bytes, as they arrive.
     let verdict = judged_args(&[b"EVAL", script.repeat(50).as_bytes(), b"0"]);
     assert!(matches!(verdict, Verdict::ForwardUnlessSetRepl(_)), "{verdict:?}");
     assert!(names_set_repl(script.as_bytes()));
@@ -293,7 +293,7 @@ fn what_lies_beyond_the_inspected_bytes_is_refused() {
     let big = vec![b'x'; 70_000];
     let verdict = judged_args(&[b"CONFIG", b"SET", b"maxmemory", &big, b"repl-backlog-size", b"1"]);
     assert_eq!(verdict, Verdict::Refuse(RefusalCode::UNSEEN));
-    // The names are all there.
+    // All parameter names are visible.
     assert_eq!(judged_args(&[b"CONFIG", b"SET", b"save", &big]), Verdict::Forward);
     assert_eq!(judged_args(&[b"SET", &big, b"v"]), Verdict::Forward);
     let add: [&[u8]; 5] = [b"XADD", &big, b"*", b"f", b"v"];

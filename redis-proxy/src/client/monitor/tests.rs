@@ -1,7 +1,7 @@
 use super::*;
 use redoubt_resp::reply::ReplyScanner;
 
-/// What is shown of `bytes` when they come in pieces of `n`.
+/// Returns the visible part of `bytes` when they arrive in pieces of `n`.
 fn shown(bytes: &str, n: usize) -> String {
     let (mut monitor, mut scanner) = (Monitor::new(true, true), ReplyScanner::new());
     let mut out = BytesMut::new();

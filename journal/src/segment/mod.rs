@@ -1,9 +1,13 @@
-//! The storage of a journal node: the Raft log *is* the journal.
+//! The storage of a journal node. The Raft log *is* the journal.
 //!
-//! Decides what is durable, where it lies, and what of it survives a crash. Promises that what was answered
-//! as durable is found again, that nothing truncated comes back, that a vote never goes back, and that a
-//! damaged byte is never handed out (H5, H7, H8). Knows no consensus library: terms and indexes are plain
-//! numbers here. docs/disk-format.md has the byte tables and the argument.
+//! The storage decides which data is durable, where it is stored, and what survives a crash. It gives four guarantees (H5, H7, H8):
+//!
+//! - Data that it acknowledged as durable is found again.
+//! - Truncated records never come back.
+//! - The vote never reverts to an earlier one.
+//! - No damaged byte is returned.
+//!
+//! It knows no consensus library, so terms and indexes are plain numbers here. docs/disk-format.md has the byte tables and the reasoning.
 
 // Each of these five uses only those above it.
 mod record;

@@ -1,4 +1,4 @@
-//! What the bytes of a record and of an editlog mean.
+//! Defines the bytes of records and editlogs, and the types that they encode.
 
 pub(super) mod batch;
 pub(super) mod error;

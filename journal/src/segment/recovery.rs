@@ -1,4 +1,4 @@
-//! What a crash left, and where the log goes on.
+//! Examines the files after a stop or a crash, and decides where the log continues.
 
 pub(super) mod found;
 pub(super) mod gap;

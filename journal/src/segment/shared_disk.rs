@@ -1,4 +1,5 @@
-//! What the named journals of a node share, so that an idle one costs no file descriptor and no metadata store of its own.
+//! Shares files and metadata among a node's named journals, so that an idle journal needs no file descriptor and no metadata store of its
+//! own.
 
 mod files;
 mod handles;
@@ -19,7 +20,7 @@ use std::time::Duration;
 /// A file is closed once it was unused for between one and two of these periods.
 const CLOSE_UNUSED_EVERY: Duration = Duration::from_secs(3);
 
-/// The directory of the named journals. Cheap to clone. It stays locked while a clone, its files or a view of its metadata is left.
+/// The directory of the named journals. Cheap to clone. It stays locked while a clone, its file system or a view of its metadata exists.
 #[derive(Clone)]
 pub struct SharedDisk {
     dir: PathBuf,
@@ -32,7 +33,7 @@ impl SharedDisk {
     /// Creates `journals_dir` if it is missing, and locks it. Blocks.
     ///
     /// # Errors
-    /// When it can't be created, or another process has it.
+    /// When the directory can't be created, or another process has locked it.
     pub fn open(env: &Env, journals_dir: &Path) -> Result<SharedDisk, OpenError> {
         let dir_lock = lock_dir(&**env.files(), journals_dir)?;
         let files = SharedFiles::new(env, dir_lock, CLOSE_UNUSED_EVERY)
@@ -44,12 +45,12 @@ impl SharedDisk {
         })
     }
 
-    /// The file system for every named journal. It closes unused files, and its directory locks hold within this process only.
+    /// Returns the file system for every named journal. It closes unused files, and its directory locks apply only within this process.
     pub fn files(&self) -> Arc<dyn Files> {
         self.files.clone()
     }
 
-    /// The metadata of journal `number`: its part of one store, which is opened at the first use.
+    /// Returns the metadata of journal `number`. It is a part of the shared store, which opens at its first use.
     pub fn metadata(&self, number: u64) -> Arc<dyn Metadata> {
         let disk = self.clone();
         Arc::new(View { disk, number })
@@ -71,7 +72,7 @@ impl std::fmt::Debug for SharedDisk {
 
 /// The byte between a journal's number and each of its keys.
 const KEYS: u8 = 0;
-/// Sorts behind all keys of a journal, however long they are.
+/// A separator that sorts after all keys of a journal, however long they are.
 const BEHIND_KEYS: u8 = 1;
 const PREFIX_BYTES: usize = 9;
 

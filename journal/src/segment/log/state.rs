@@ -1,4 +1,4 @@
-//! What submitters, the writer and the reader share, under one lock that nobody holds during I/O.
+//! Holds the state that submitters, the writer and the reader share. One lock guards it, and is never held during I/O.
 
 use super::cache::Cache;
 use super::writer::Change;
@@ -9,29 +9,29 @@ use crate::segment::record::format::Position;
 use crate::segment::record::model::{LogId, LogRecord};
 use std::collections::BTreeMap;
 
-/// The log as it reads now.
+/// The current state of the log, as readers see it.
 #[derive(Default)]
 pub(crate) struct Shared {
-    /// Changed when a record or a truncation is submitted.
+    /// Updated when a record or a truncation is submitted.
     pub(crate) ids: LogIds,
-    /// Changed when it is in the file. Until then the record is in `cache`.
+    /// Updated when a record reaches its file. Until then the record is in `cache`.
     pub(crate) places: Places,
     pub(crate) cache: Cache,
-    /// The generation of each segment.
+    /// The generation of each editlog.
     pub(crate) generations: BTreeMap<u32, u64>,
-    /// Where each segment lies.
+    /// The location of each editlog.
     pub(crate) layout: Layout,
-    /// Everything before is durable.
+    /// Everything before this position is durable.
     pub(crate) durable: Position,
-    /// Segments before this one are trimmed; 0 and 1: none is.
+    /// The editlogs before this one are trimmed. 0 and 1 both mean that none is.
     pub(crate) first_segment: u32,
 }
 
 impl Shared {
-    /// Adds the log's next record; returns its number, as of [`Cache::push`].
+    /// Adds the log's next record, and returns its number from [`Cache::push`].
     ///
     /// # Panics
-    /// When it does not follow the last one: only a bug of the caller can do that.
+    /// When the record does not follow the last one, which is a bug in the caller.
     pub(crate) fn push(&mut self, record: LogRecord) -> u64 {
         let (id, last) = (record.id, self.ids.last());
         assert!(self.ids.takes(id), "record {id:?} does not follow {last:?}");
@@ -44,7 +44,7 @@ impl Shared {
         self.cache.truncate(first_removed);
     }
 
-    /// The writer has put every record up to `number` into files.
+    /// Notes that the writer has written all records up to `number` to their files.
     pub(crate) fn written(&mut self, changes: Vec<Change>, number: u64, durable: Position, cache_bytes: u64) {
         self.durable = durable;
         for change in changes {
@@ -65,10 +65,10 @@ impl Shared {
         self.cache.written(number, cache_bytes);
     }
 
-    /// Where each file with live records begins: its first segment, and the first of its records. In the order of the log; without those
-    /// before which a patch stands, of which nothing here tells whether it is part of them.
+    /// Returns the first editlog and the first index of each file that has live records, in log order. Omits a file whose first place
+    /// follows a patch, because it is unknown here whether the patch belongs to that file.
     pub(crate) fn starts(&self) -> Vec<(u32, u64)> {
-        // The first place in each segment that has one.
+        // The first place of each editlog that has one.
         let mut firsts = BTreeMap::new();
         let mut before = None;
         for place in &self.places.list {
@@ -101,19 +101,19 @@ impl Shared {
         starts
     }
 
-    /// The first segment of the last file whose first record is `next` or an earlier one.
+    /// Returns the first editlog of the last file whose first index is at most `next`.
     pub(crate) fn start_before(&self, next: u64) -> u32 {
         let starts = self.starts();
         let start = starts.iter().rev().find(|(_, first)| *first <= next);
         start.map_or(1, |(segment, _)| *segment).max(self.first_segment)
     }
 
-    /// Whether the log can begin behind `before`: it is one of its records, or all of them lie before it.
+    /// Whether the log can begin after `before`. That must be a record of the log, or come after all of its records.
     pub(crate) fn can_begin_behind(&self, before: LogId) -> bool {
         self.ids.clone().trim(before)
     }
 
-    /// The log begins behind `before` now, in `segment`.
+    /// Makes the log begin after `before`, in `segment`.
     pub(crate) fn trim(&mut self, segment: u32, before: LogId) {
         if self.ids.trim(before) {
             self.places.trim(segment);
@@ -121,13 +121,13 @@ impl Shared {
             self.generations.retain(|number, _| *number >= segment);
             self.first_segment = segment;
             if self.ids.runs.is_empty() {
-                // What comes next need not follow what was there.
+                // Clear the cache, because the next record need not follow the cached ones.
                 self.cache.truncate(0);
             }
         }
     }
 
-    /// Where a reader finds `index`: a place, the index up to which it serves, its segment's generation.
+    /// Returns the place from which to read `index`, the first index that this place does not cover, and its editlog's generation.
     pub(crate) fn find(&self, index: u64) -> Option<(Place, u64, u64)> {
         let (place, end) = self.places.find(index)?;
         let Position { segment, .. } = place.at;

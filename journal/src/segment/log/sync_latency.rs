@@ -1,28 +1,28 @@
-//! Whether the disk has become slow: how long its syncs take.
+//! Detects a slow disk from the duration of its syncs.
 
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// A sync that takes longer is slow: a hundred times what a sound disk needs, and less than an election waits.
+/// A sync that takes longer is slow. This is a hundred times what a healthy disk needs, and less than the election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// For how long no sync must have been fast, for the disk to be slow. One long sync is a hiccup.
+/// The disk counts as slow after this long without a fast sync. A single long sync is not enough.
 const SLOW_FOR: Duration = Duration::from_secs(3);
-/// After so long without a sync, the last ones say nothing of the disk any more.
+/// After this long without a sync, the earlier syncs no longer count.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
-/// How long syncs took lately. Pure.
+/// The durations of recent syncs. Pure.
 #[derive(Debug, Default)]
 pub(crate) struct SyncTimes {
-    /// When the one that is under way began.
+    /// When the sync in progress began.
     begun: Option<BootTime>,
-    /// When the first slow one began behind which there was no fast one.
+    /// When the current series of slow syncs began.
     slow_since: Option<BootTime>,
-    /// When the last one ended.
+    /// When the last sync ended.
     ended: BootTime,
 }
 
 impl SyncTimes {
-    /// A sync begins.
+    /// Notes that a sync begins.
     pub(crate) fn begin(&mut self, now: BootTime) {
         if self.is_idle(now) {
             self.slow_since = None;
@@ -30,7 +30,7 @@ impl SyncTimes {
         self.begun = Some(now);
     }
 
-    /// The sync ended.
+    /// Notes that the sync has ended.
     pub(crate) fn end(&mut self, now: BootTime) {
         let Some(begun) = self.begun.take() else { return };
         self.ended = now;
@@ -41,7 +41,7 @@ impl SyncTimes {
         }
     }
 
-    /// Whether the disk is slow. A sync under way counts for as long as it has taken.
+    /// Whether the disk is slow. A sync in progress counts with its duration so far.
     pub(crate) fn is_slow(&self, now: BootTime) -> bool {
         let hanging = self.begun.filter(|begun| now.since(*begun) >= SLOW_SYNC);
         let since = self.slow_since.or(hanging);

@@ -1,17 +1,17 @@
-//! What went wrong on a disk and was set right, counted.
+//! Counts a disk's damage and repairs.
 
 use std::ops::Add;
 
-/// Counts of a disk's damage, since the process started.
+/// The counts of a disk's damage and repairs since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskTally {
-    /// Times that a file could not be read as it was written. The same damage may be met again until it is repaired.
+    /// How often corruption was found. The same damage may be counted again until it is repaired.
     pub rot_met: u64,
-    /// Ranges of the log that were fetched from other nodes.
+    /// How many ranges of the log were fetched from other nodes.
     pub ranges_repaired: u64,
-    /// Copies of the vote or the identity that were made again from the other one.
+    /// How many copies of the vote or the identity were restored from the other copy.
     pub copies_mended: u64,
-    /// Times that all files were read again.
+    /// How often all files were reread.
     pub passes: u64,
 }
 

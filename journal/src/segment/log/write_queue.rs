@@ -1,7 +1,7 @@
-//! The ordered queue from submission to completion, and the one thread of control that works it off.
+//! Queues the storage's operations, and processes them in order on one thread at a time.
 //!
-//! Promises that answers come in the order of submission, each after everything before it is durable, and
-//! that the first failed write or sync is the last: all later operations fail with it.
+//! Operations complete in the order of submission, each after everything before it is durable. The first failed write or sync is final: all
+//! later operations fail with the same error.
 
 mod drive;
 mod turn;
@@ -33,7 +33,7 @@ use std::sync::{Arc, Condvar, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Called once, when what it was submitted with is durable or has failed. Must not block.
+/// A callback that runs once, when its operation is durable or has failed. It must not block.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A submitted operation.
@@ -47,7 +47,7 @@ pub(crate) enum Op {
         first_removed: u64,
         done: Done,
     },
-    /// Has the log begin behind a record.
+    /// Makes the log begin after the record `trimmed`.
     Begin {
         trimmed: LogId,
         state: Vec<u8>,
@@ -58,7 +58,7 @@ pub(crate) enum Op {
     Committed {
         end: u64,
     },
-    /// Put into the metadata: it can be rebuilt.
+    /// Stores a rebuildable value in the metadata.
     Keep {
         key: Vec<u8>,
         value: Vec<u8>,
@@ -70,7 +70,7 @@ pub(crate) enum Op {
         from: Vec<u8>,
         to: Vec<u8>,
     },
-    /// Has the copies in the two-slot files compared, and hears of those that were mended.
+    /// Checks the copies in the two-slot files. The callback gets the names of the repaired files.
     CheckSlots(Box<dyn FnOnce(Vec<&'static str>) + Send>),
     Close(Done),
 }
@@ -78,21 +78,21 @@ pub(crate) enum Op {
 #[derive(Default)]
 struct Queue {
     ops: VecDeque<Op>,
-    /// The last handle was dropped: nothing more is worked off, as in a crash.
+    /// Whether the last handle was dropped. No further operation is processed, as after a crash.
     abandoned: bool,
 }
 
-/// What the working thread alone touches.
+/// The state that only the writing thread uses.
 pub(crate) struct Io {
     pub(crate) writer: Writer,
     pub(crate) vote: Slots,
     pub(crate) identity: Slots,
     pub(crate) metadata: Arc<dyn Metadata>,
-    /// Let go when the storage is closed; the last to go, so that whoever gets the directory then finds all else let go.
+    /// The directory's lock, released when the storage closes. It is dropped last, so that the next owner finds everything else released.
     pub(crate) hold: Hold,
 }
 
-/// The queue, its worker's state, and the log as it reads.
+/// The queue, the writing thread's state, and the log's state for readers.
 pub(crate) struct Core {
     queue: Mutex<Queue>,
     /// A busy log's thread waits here for the next operation.
@@ -106,12 +106,12 @@ pub(crate) struct Core {
     pub(crate) space: Arc<Space>,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) held: Held,
-    /// Held while editlogs are merged, or what was trimmed is removed.
+    /// Held while editlogs are merged or trimmed files are removed.
     pub(crate) merging: Mutex<()>,
-    /// No file of a segment before this one is left.
+    /// All files of the editlogs before this one have been removed.
     pub(crate) removed_before: AtomicU32,
     pub(crate) sync_times: Arc<Mutex<SyncTimes>>,
-    /// Nothing is written any more, and the directory may be another's.
+    /// Whether writing has ended. The directory may then have another owner.
     closed: AtomicBool,
     pub(crate) failed: watch::Sender<Option<Failure>>,
     /// The first damage that was found since the directory was opened.
@@ -119,11 +119,11 @@ pub(crate) struct Core {
     pub(crate) tally: Mutex<DiskTally>,
     pub(crate) options: Options,
     pub(crate) dir: PathBuf,
-    /// Weak: whoever closed the storage may open the metadata again.
+    /// Weak, so that the store can be reopened once the storage is closed.
     metadata: Weak<dyn Metadata>,
 }
 
-/// How long after a trim its files are removed.
+/// The delay between a trim and the removal of its files.
 const REMOVE_AFTER: Duration = Duration::from_millis(250);
 
 impl Core {
@@ -141,7 +141,7 @@ impl Core {
             metadata: Arc::downgrade(&io.metadata),
             held: io.hold.handle(),
             merging: Mutex::default(),
-            // What an opening leaves of earlier ones it removes itself.
+            // Recovery has already removed the files of earlier editlogs.
             removed_before: AtomicU32::new(first_segment),
             sync_times: io.writer.sync_times(),
             queue: Mutex::default(),
@@ -162,7 +162,7 @@ impl Core {
         }
     }
 
-    /// The last of the keys from `from` to `to` in the metadata, and its value, if it can be read.
+    /// Returns the last metadata key from `from` to `to` with its value, or `None` if there is none or the store can't be read.
     pub(crate) fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
         let kept = self.metadata.upgrade()?.last_between(from, to);
         kept.unwrap_or_else(|error| {
@@ -171,21 +171,21 @@ impl Core {
         })
     }
 
-    /// As of [`Metadata::revive`].
+    /// Calls [`Metadata::revive`] if the store is still open.
     pub(crate) fn revive_metadata(&self) {
         if let Some(metadata) = self.metadata.upgrade() {
             metadata.revive();
         }
     }
 
-    /// See [`Metadata::needs_revival`].
+    /// Whether the store is open and [`Metadata::needs_revival`] holds.
     pub(crate) fn metadata_needs_revival(&self) -> bool {
         self.metadata
             .upgrade()
             .is_some_and(|metadata| metadata.needs_revival())
     }
 
-    /// Where the damage is that was met in reading `index`.
+    /// Locates the damage that a read of `index` found.
     pub(crate) fn rot_at(&self, index: u64) -> Option<Rot> {
         let (place, ..) = lock(&self.shared).find(index)?;
         let lies = locate::find(&self.shared, &self.dir, place.at.segment);
@@ -193,7 +193,7 @@ impl Core {
         Some(Rot::at(&lies, place.at.segment, offset))
     }
 
-    /// Notes damage: the summary of its segment is forgotten, so that the next opening reads all of it, and repairs it.
+    /// Records corruption. Removes the editlog's summary, so that the next start scans the whole editlog and repairs it.
     pub(crate) fn found(&self, rot: &Rot) {
         let noted = match (rot.segment, self.metadata.upgrade()) {
             (Some(segment), Some(metadata)) => metadata.remove(&summary::key(segment)),
@@ -216,22 +216,22 @@ impl Core {
         self.fail_if_closed();
     }
 
-    /// Queues the committed end without waking the writer. Nothing states it before the next batch or mark anyway.
+    /// Queues the committed end without waking the writer. It is not written before the next batch or mark anyway.
     pub(crate) fn submit_committed(&self, end: u64) {
         lock(&self.queue).ops.push_back(Op::Committed { end });
         self.duties.write.wake_lazily(self.options.idle_after);
         self.fail_if_closed();
     }
 
-    /// Answers what comes after the end. The end is noted before the queue is looked through a last time: whatever was put
-    /// in after that look finds it noted.
+    /// Fails the operations that arrive after the storage has closed. The flag is set before the queue is drained for the last time, so a
+    /// submitter that misses the drain sees the flag.
     fn fail_if_closed(&self) {
         if self.is_closed() {
             while self.turn() > 0 {}
         }
     }
 
-    /// Submits what `make` makes of the log, so that operations are queued in the order in which they changed
+    /// Lets `make` change the log, and submits the operation that it returns. Operations are thus queued in the order in which they changed
     /// the log.
     pub(crate) fn submit_with(&self, make: impl FnOnce(&mut Shared) -> Op) {
         let mut queue = lock(&self.queue);
@@ -247,7 +247,7 @@ impl Core {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Stops the worker after what it is doing.
+    /// Stops the worker after its current step.
     pub(crate) fn abandon(&self) {
         self.space.ends();
         lock(&self.queue).abandoned = true;
@@ -266,7 +266,7 @@ impl Core {
         self.wake.notify_one();
     }
 
-    /// Tells readers what `writer` has made durable, up to the record with `number`.
+    /// Shows readers the changes that `writer` has made durable, up to the record with `number`.
     fn written(&self, writer: &mut Writer, number: u64) {
         let changes = writer.take_changes();
         let has_rolled = changes
@@ -278,7 +278,7 @@ impl Core {
         }
     }
 
-    /// Works off what is queued, one batch of it at most; returns the number of operations.
+    /// Processes at most one batch from the queue. Returns the number of operations.
     pub(crate) fn turn(&self) -> usize {
         self.turn_counting(|_| true)
     }
@@ -289,7 +289,7 @@ impl Core {
         let ops = self.take_batch();
         let count = ops.iter().filter(|op| counts(op)).count();
         let answers = turn::work_off(self, &mut io, ops);
-        // Answered without the lock: whoever is answered may submit again.
+        // Run the callbacks without the lock, because a callback may submit again.
         drop(io);
         for (done, result) in answers {
             done(result.map_err(io::Error::from));
@@ -302,9 +302,8 @@ impl Core {
         self.unless_failed(|io| io.writer.mark());
     }
 
-    /// Has the file beside the log say how far it is, if it says less and has for `at_least`. Under load too, and on a log that
-    /// is never quiet because a lease is renewed: what was written since the file said so would be missed by nobody if its file
-    /// were cut short.
+    /// Updates the file `end` if it is behind the log and was last saved `at_least` ago. This also runs under load, and on a log that lease
+    /// renewals keep busy. If an editlog were shortened, the loss of records newer than `end` would go unnoticed.
     pub(crate) fn testify(&self, at_least: Duration) {
         self.unless_failed(|io| {
             match io.writer.wants_witness() && io.writer.testimony_due_in(at_least).is_zero() {
@@ -321,7 +320,7 @@ impl Core {
         let mut io = lock(&self.io);
         match io.as_mut().map(write) {
             Some(Err(failure)) if failure.is_for_want_of_room() && self.space.is_over() => {
-                // It was to be closed anyway, and all that was answered is durable.
+                // The storage is closing anyway, and every acknowledged operation is durable.
                 tracing::warn!(%failure, "the log's end is not noted");
                 *io = None;
             }
@@ -335,7 +334,7 @@ impl Core {
         let mut bytes = 0;
         let mut ops = Vec::new();
         while bytes < self.options.batch_bytes {
-            // Left in the queue behind records, where `begin_meanwhile` finds it while they wait for room.
+            // Leave a trim that follows records in the queue. `begin_meanwhile` can then run it while those records wait for space.
             let writes = |op: &Op| matches!(op, Op::Append { .. } | Op::Truncate { .. });
             if matches!(queue.ops.front(), Some(Op::Begin { .. })) && ops.iter().any(writes) {
                 break;
@@ -354,9 +353,9 @@ impl Core {
         keep_first(&self.failed, failure);
     }
 
-    /// Has the log begin behind `trimmed`, in the segment `anew` or else in the file that holds the record behind it.
+    /// Makes the log begin after `trimmed`: in the editlog `anew` if given, or else in the file that holds the next record.
     fn begin_in(&self, anew: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
-        // As one change: no file may be merged over the place where the log is cut (`Merge::make` looks whether it was).
+        // Make this a single change, so that no merged file spans the new beginning. `Merge::make` checks whether the log was trimmed.
         let begun = self.held.change(|| {
             let segment = anew.unwrap_or_else(|| lock(&self.shared).start_before(trimmed.index + 1));
             let beginning = Beginning {
@@ -378,9 +377,9 @@ impl Core {
         begun.unwrap_or_else(|| Err(self.closed()))
     }
 
-    /// Has the log begin later while its writer waits for room, which may be what that frees: else the one would wait for the other.
+    /// Runs a queued trim while the writer waits for space. The trim may free that space, so otherwise each would wait for the other.
     ///
-    /// Out of turn, so only behind what is durable: the record behind `trimmed` is in a file, and whatever is queued comes after it.
+    /// This overtakes the queue, so the record after `trimmed` must already be durable. All queued records come after it.
     pub(crate) fn begin_meanwhile(&self) {
         if !self.space.is_starved() {
             return;
@@ -388,7 +387,7 @@ impl Core {
         let op = {
             let mut queue = lock(&self.queue);
             let shared = lock(&self.shared);
-            // A place is known for the record itself, or behind it: so it is in a file, and not only submitted.
+            // If the record or a later one has a place, the record is in a file and not just submitted.
             let is_durable = |index| {
                 let found = shared.find(index);
                 found.is_some_and(|(place, end, _)| end != u64::MAX || place.first_index == index)
@@ -427,7 +426,7 @@ impl Core {
     }
 }
 
-/// Tells `value`, unless something was told before.
+/// Publishes `value`, unless the channel already has a value.
 fn keep_first<T>(told: &watch::Sender<Option<T>>, value: T) {
     told.send_if_modified(|first| {
         let is_first = first.is_none();

@@ -1,7 +1,6 @@
-//! The end of the log: encodes records, writes them in batches, rolls from one segment to the next.
+//! Writes the end of the log: encodes records, writes them in batches, and rolls over to new editlogs.
 //!
-//! Promises that no byte is ever written twice and that no batch is begun before the one before it is synced:
-//! each header's statement "durable up to here" rests on that.
+//! No byte is written twice, and no batch begins before the previous one is synced. The durable position in each header depends on this.
 
 use super::sync_latency::SyncTimes;
 use crate::segment::files::end::{EndFile, Witness};
@@ -28,12 +27,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A batch is large from this part of the distance on that files are filled ahead.
+/// A batch is large if it has at least `zero_ahead_bytes` divided by this.
 const LARGE_PART: u32 = 4;
-/// What a sealed segment may keep beyond its length: it is not worth a call.
+/// How many unused preallocated bytes a sealed editlog may keep. Freeing so few is not worth a system call.
 const KEPT_BYTES: u64 = 256 * 1024;
 
-/// What readers have to learn once a batch is in its file, in the order of the log.
+/// A change that readers must see once its batch is in the file. Changes come in log order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Placed {
@@ -43,11 +42,11 @@ pub(crate) enum Change {
     Truncated {
         first_removed: u64,
     },
-    /// The segment is sealed, and its summary kept.
+    /// The editlog is sealed, and its summary is stored.
     Sealed {
         segment: u32,
     },
-    /// The log goes on in this segment, behind where the one before ends.
+    /// The log continues in this editlog. The previous one ends at `previous_end`.
     Opened {
         segment: u32,
         generation: u64,
@@ -55,30 +54,30 @@ pub(crate) enum Change {
     },
 }
 
-/// An open segment, as recovery or a roll leaves it.
+/// The editlog that is being written, as recovery or a roll provides it.
 pub(crate) struct Active {
     pub(crate) file: Arc<dyn File>,
     pub(crate) header: SegmentHeader,
     /// Checksum of the header's block.
     pub(crate) header_crc: u32,
-    /// Behind the last record.
+    /// The position after the last record.
     pub(crate) end: Cursor,
-    /// How far the file reaches.
+    /// The length of the file.
     pub(crate) file_bytes: u32,
-    /// What the segment's records do.
+    /// The changes that this editlog's records make to the log.
     pub(crate) log: SegmentLog,
-    /// Where it could not be read, patches stand for what was there.
+    /// Whether patches replace unreadable parts of this editlog.
     pub(crate) is_patched: bool,
 }
 
-/// How far a log goes.
+/// How far a log extends, and how far it is committed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reached {
     pub(crate) next_index: u64,
     pub(crate) committed_end: u64,
 }
 
-/// The one writer of a log.
+/// The only writer of a log.
 pub(crate) struct Writer {
     env: Env,
     dir: PathBuf,
@@ -88,9 +87,9 @@ pub(crate) struct Writer {
     sync_times: Arc<Mutex<SyncTimes>>,
     active: Active,
     end_file: EndFile,
-    /// When it was written.
+    /// When `end_file` was last saved.
     testified: BootTime,
-    /// Whether the disk has set space aside for all of the active segment.
+    /// Whether the whole active editlog is preallocated.
     allotted: bool,
     path: PathBuf,
     batch: Batch,
@@ -101,7 +100,7 @@ pub(crate) struct Writer {
     committed_end: u64,
     /// The committed end that the newest record states.
     committed_stated: u64,
-    /// No record stands behind the newest mark.
+    /// Whether no record follows the newest mark.
     marked: bool,
     batches_since_mark: u64,
     /// A moving average over about eight batches.
@@ -109,10 +108,10 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Goes on behind `active.end`; everything before MUST be durable.
+    /// Creates a writer that continues at `active.end`. Everything before that position MUST be durable.
     ///
     /// # Errors
-    /// When the file beside the log can't be made to say so.
+    /// When the file `end` can't be updated.
     pub(crate) fn new(
         env: &Env,
         dir: &Path,
@@ -127,7 +126,7 @@ impl Writer {
             segment: header.segment,
             offset: active.end.offset,
         };
-        // Before anything is written: what it says of the last segment's header must be true from the first record on.
+        // Update `end` first: its copy of the last editlog's header must be correct before the first record is written.
         let end_file = EndFile::open(&**env.files(), dir, Witness { durable, header })?;
         let mut writer = Writer {
             env: env.clone(),
@@ -156,7 +155,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Has space set aside for the active segment. Where that can't be had, the segment is written to as long as it goes.
+    /// Preallocates the active editlog. If that fails, the writer uses the editlog for as long as writes succeed.
     fn allot(&mut self) {
         self.allotted = self.options.execution == Execution::Threads
             && match self.space.set_aside(&*self.active.file) {
@@ -186,8 +185,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds the removal of every record from `first_removed` on. An append like any other: what was removed
-    /// stays where it is, and can't come back because this record stands behind it.
+    /// Adds a record that truncates the log from `first_removed` on. It is an ordinary append. The truncated records stay in the file, but
+    /// can't come back, because this record follows them.
     pub(crate) fn truncate(&mut self, first_removed: u64) {
         self.stage(
             Kind::Truncate,
@@ -204,7 +203,7 @@ impl Writer {
         self.committed_end = self.committed_end.min(first_removed);
     }
 
-    /// Goes on in a new segment, whose first record is `next`: whatever is before is trimmed. Returns its number.
+    /// Continues in a new editlog whose first index is `next`, because all earlier records are trimmed. Returns the editlog's number.
     pub(crate) fn begin_anew(&mut self, next: u64) -> Result<u32, Failure> {
         self.next_index = next;
         self.roll()?;
@@ -212,7 +211,7 @@ impl Writer {
         Ok(self.active.header.segment)
     }
 
-    /// What every later record states as committed.
+    /// Raises the committed end that all later records state.
     pub(crate) fn set_committed(&mut self, committed_end: u64) {
         if redoubt_env::planted::on("h08_committed_not_saved") {
             return;
@@ -220,12 +219,12 @@ impl Writer {
         self.committed_end = self.committed_end.max(committed_end);
     }
 
-    /// Bytes not yet written.
+    /// Returns the number of bytes that are staged but not yet written.
     pub(crate) const fn batch_bytes(&self) -> u64 {
         self.batch.bytes()
     }
 
-    /// Whether the log's end is not yet marked, or the committed end not yet stated.
+    /// Whether a mark is needed: the log does not end with one, or no record states the current committed end.
     pub(crate) fn wants_mark(&self) -> bool {
         !self.marked || self.committed_stated < self.committed_end.min(self.next_index)
     }
@@ -235,7 +234,7 @@ impl Writer {
         self.batches_since_mark > 1
     }
 
-    /// Gives back the memory of earlier batches.
+    /// Frees the memory of earlier batches.
     pub(crate) fn shrink(&mut self) {
         self.batch.shrink();
     }
@@ -251,8 +250,8 @@ impl Writer {
         self.batch
             .write_to(&*self.active.file, at)
             .map_err(Failure::new("write", &self.path))?;
-        // The sync of a large batch costs more than that of the file's new length does, and filling ahead
-        // would only double what is written.
+        // Large batches skip the zeros. Syncing such a batch costs more than syncing the file's new length, so zeros would only double the
+        // bytes written.
         let large = u64::from(self.options.zero_ahead_bytes / LARGE_PART);
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
         self.space.batches_are_large(self.usual_batch_bytes >= large);
@@ -281,8 +280,8 @@ impl Writer {
         self.space.active_has(if self.allotted { left.into() } else { 0 });
     }
 
-    /// Marks the log durable up to its end, unless it is marked already, and makes the mark durable. With nothing else to do, the file is
-    /// also filled further ahead.
+    /// Writes and syncs a mark, which states that the log is durable up to its end. Does nothing if no mark is needed. The log is idle, so
+    /// this also writes more zeros ahead.
     pub(crate) fn mark(&mut self) -> Result<(), Failure> {
         if !self.wants_mark() {
             return Ok(());
@@ -319,12 +318,12 @@ impl Writer {
         }
     }
 
-    /// Whether the file beside the log says less than is so.
+    /// Whether the file `end` is behind the log.
     pub(crate) fn wants_witness(&self) -> bool {
         self.end_file.is_behind(self.witness())
     }
 
-    /// Has the file beside the log say how far it is durable.
+    /// Saves the log's durable position in the file `end`.
     pub(crate) fn testify(&mut self) -> Result<(), Failure> {
         let now = self.witness();
         self.end_file.say(now)?;
@@ -332,35 +331,35 @@ impl Writer {
         Ok(())
     }
 
-    /// How long it takes until that file is older than `every`.
+    /// Returns the time until the file `end` is older than `every`.
     pub(crate) fn testimony_due_in(&self, every: Duration) -> Duration {
         every.saturating_sub(self.env.now().since(self.testified))
     }
 
-    /// Makes copies in the file beside the log again that are damaged; whether there were any.
+    /// Rewrites the damaged slots of the file `end`. Returns whether there were any.
     pub(crate) fn mend_end(&mut self) -> Result<bool, Failure> {
         self.end_file.mend()
     }
 
-    /// How long its syncs take.
+    /// Returns the record of this writer's sync durations.
     pub(crate) fn sync_times(&self) -> Arc<Mutex<SyncTimes>> {
         self.sync_times.clone()
     }
 
-    /// Everything before was synced.
+    /// Returns the position before which everything is synced.
     pub(crate) const fn durable(&self) -> Position {
         self.durable
     }
 
-    /// What happened since the last call. To be taken after a flush.
+    /// Takes the changes since the last call. Call it after a flush.
     pub(crate) fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Fills the file with zeros from `from`, up to the options' distance ahead. Not synced.
+    /// Writes up to `zero_ahead_bytes` of zeros, starting at `from`. Does not sync.
     fn fill(&mut self, from: u32) -> Result<(), Failure> {
         if self.options.execution == Execution::Threads && !self.allotted {
-            // There is hardly room for more than records.
+            // Space is short, so leave it for records.
             self.active.file_bytes = from;
             return Ok(());
         }
@@ -404,11 +403,10 @@ impl Writer {
         at
     }
 
-    /// Seals the segment and goes on in a new one.
+    /// Seals the editlog and continues in a new one.
     ///
-    /// The order matters. The next segment is durable before the seal names it, so a seal without the file it
-    /// names is a loss, not a crash. The seal is durable before the next segment gets a record, so a record
-    /// there proves that everything here was durable.
+    /// The order matters. The next editlog is durable before the seal names it, so a seal whose file is missing proves a loss, not a crash.
+    /// The seal is durable before the next editlog gets a record, so a record there proves that all of this editlog was durable.
     fn roll(&mut self) -> Result<(), Failure> {
         self.flush()?;
         let number = self.active.header.segment + 1;
@@ -442,7 +440,7 @@ impl Writer {
         let file_bytes = first_bytes(&self.options);
         let spare = self.space.take();
         let created = file::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
-        // Before the seal, and so before the first record there: from then on a loss of that file is seen.
+        // Save `end` before the seal, and so before the new editlog's first record. From then on, recovery notices if that file is lost.
         let durable = self.durable;
         self.end_file.say(Witness { durable, header })?;
         self.stage(Kind::Seal, seal, &Bytes::new());
@@ -480,8 +478,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives back what was set aside for a sealed segment that did not need it: its record to come was a large one, or it was begun when
-    /// segments were larger.
+    /// Frees the unused preallocated space of a sealed editlog. There is some if the next record was too large to fit, or if editlogs were
+    /// larger when this one began.
     fn give_back(&self, sealed: &Active) {
         let file = &sealed.file;
         let give_back = || match file.len()? {
@@ -493,7 +491,7 @@ impl Writer {
         }
     }
 
-    /// Keeps what a scan of the segment would find; whether that is there to be read from now on.
+    /// Stores the sealed editlog's summary. Returns whether readers can load its places on demand from now on.
     fn summarize(&self, sealed: Active) -> bool {
         let next = Sealed {
             next_segment: self.active.header.segment.into(),
@@ -508,7 +506,8 @@ impl Writer {
             log: sealed.log,
         };
         match self.metadata.put(&key, &summary.encode()) {
-            // A reader without the summary has the places from the file, up to where that can't be read.
+            // If the summary is lost, a reader scans the file and stops at the damage. A patched editlog's places must therefore stay in
+            // memory.
             Ok(()) => !sealed.is_patched,
             Err(error) => {
                 tracing::warn!(%error, "could not keep a segment's summary: the next start scans the segment");
@@ -518,7 +517,7 @@ impl Writer {
     }
 }
 
-/// Length of a fresh segment file.
+/// Returns the initial length of an editlog's file.
 pub(crate) fn first_bytes(options: &Options) -> u32 {
     options
         .zero_ahead_bytes

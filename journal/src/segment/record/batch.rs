@@ -1,13 +1,13 @@
-//! Records on their way to the file: small ones are copied into one buffer, large payloads go as they are.
+//! Collects records for one write. Small payloads are copied into one buffer, and large ones are written without a copy.
 
 use bytes::Bytes;
 use redoubt_env::files::File;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
-/// Payloads below this are copied: that is cheaper than a slice of its own for the kernel.
+/// Smaller payloads are copied, because that is cheaper than passing the kernel another slice.
 const COPY_BELOW_BYTES: usize = 4096;
-/// Slices of one write at most (`IOV_MAX`).
+/// The maximum number of slices in one write (`IOV_MAX`).
 const SLICES_MAX: usize = 1024;
 
 enum Piece {
@@ -15,7 +15,7 @@ enum Piece {
     Shared(Bytes),
 }
 
-/// Bytes that lie one behind the other.
+/// Encoded records that will be written consecutively.
 #[derive(Default)]
 pub(crate) struct Batch {
     copied: Vec<u8>,
@@ -28,7 +28,7 @@ impl Batch {
         self.bytes
     }
 
-    /// Adds a header, its payload and zeros up to `span` bytes in all.
+    /// Adds a header and its payload, padded with zeros to `span` bytes in total.
     pub(crate) fn push(&mut self, header: &[u8], payload: &Bytes, span: u64) {
         self.copy(header);
         if payload.len() < COPY_BELOW_BYTES {
@@ -41,7 +41,7 @@ impl Batch {
         self.bytes += span;
     }
 
-    /// Gives back the memory that it does not use.
+    /// Frees unused memory.
     pub(crate) fn shrink(&mut self) {
         self.copied.shrink_to_fit();
         self.pieces.shrink_to_fit();
@@ -59,7 +59,7 @@ impl Batch {
         }
     }
 
-    /// Writes everything at `at` and is empty then.
+    /// Writes the batch at `at` and empties it.
     pub(crate) fn write_to(&mut self, file: &dyn File, mut at: u64) -> io::Result<()> {
         for pieces in self.pieces.chunks(SLICES_MAX) {
             let slices: Vec<_> = pieces

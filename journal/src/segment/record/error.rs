@@ -1,45 +1,45 @@
-//! Errors of the storage: what went wrong, on which file, and what a person can do.
+//! Defines the storage's errors. Each says what went wrong, in which file, and what a person can do.
 
 use redoubt_env::files::is_no_room;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a failed sync is called in a [`Failure`].
+/// The verb of a failed sync in a [`Failure`].
 pub(crate) const SYNC: &str = "sync";
 
-/// Why a data directory was not opened. All are terminal: none goes away by trying again.
+/// The reason why a data directory could not be opened. A retry does not help, except after a lack of space.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
+    /// Another process has locked the directory.
     #[error("{dir} is in use by another process")]
     Locked {
         /// The directory.
         dir: PathBuf,
     },
-    /// The operating system refused something.
+    /// A file operation failed.
     #[error("could not {verb} {path}")]
     Io {
-        /// What was tried.
+        /// The operation.
         verb: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// A newer program wrote this.
+    /// A newer program wrote the file.
     #[error(
         "{path} has format version {found}, this program reads version {supported}: start the newer program"
     )]
     Version {
         /// The file.
         path: PathBuf,
-        /// The version in it.
+        /// The file's format version.
         found: u32,
-        /// What is read here.
+        /// The format version that this program reads.
         supported: u32,
     },
-    /// A record that was durable is damaged: the disk has lost something that this node promised to keep.
+    /// A durable record is corrupt: the disk has lost data that this node guaranteed to keep.
     #[error(
         "{path} is damaged at byte {position} (log index {index}), where data was durable: this is no torn \
          write. Nothing was changed. Check the disk. What is missing is fetched from the other nodes; if they don't \
@@ -49,9 +49,9 @@ pub enum OpenError {
     Rot {
         /// The file.
         path: PathBuf,
-        /// The segment's number.
+        /// The editlog's number.
         segment: u32,
-        /// Where in the file, bytes.
+        /// The byte offset of the damage.
         position: u32,
         /// The index of the first record that can't be read.
         index: u64,
@@ -65,7 +65,7 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
     },
-    /// A file that must be there isn't.
+    /// A required file is missing.
     #[error(
         "{path} is missing, but the files around it say that it was there. Nothing was changed. Restore it, or \
          move the whole data directory away and let the node join again as a new one"
@@ -77,33 +77,33 @@ pub enum OpenError {
     /// The directory was formatted for another node.
     #[error("{path} belongs to {found}, not to {wanted}: is this the right data directory?")]
     Foreign {
-        /// What was looked at.
+        /// The file that names the owner.
         path: PathBuf,
-        /// Whose it is.
+        /// The actual owner.
         found: String,
-        /// Whose it should be.
+        /// The expected owner.
         wanted: String,
     },
-    /// There is something in the directory that is not ours.
+    /// The directory holds an entry that this program did not create.
     #[error("{dir} is neither empty nor a data directory of this program: it holds {entry}")]
     NotOurs {
         /// The directory.
         dir: PathBuf,
-        /// The first entry that isn't ours.
+        /// The first such entry.
         entry: String,
     },
-    /// The files contradict each other although every checksum is right: a bug.
+    /// The files contradict each other although all checksums are valid. This is a bug.
     #[error("{path} contradicts itself: {what}")]
     Contradiction {
         /// The file.
         path: PathBuf,
-        /// How.
+        /// A description of the contradiction.
         what: String,
     },
 }
 
 impl OpenError {
-    /// Whether there is only no room for what an opening has to write: it can be had once there is some.
+    /// Whether the only problem is a lack of space. Opening can then succeed once there is space.
     pub fn is_for_want_of_room(&self) -> bool {
         matches!(self, OpenError::Io { verb, source, .. } if is_no_room(source.kind()) && *verb != SYNC)
     }
@@ -114,7 +114,7 @@ impl OpenError {
     }
 }
 
-/// A failure to write while a directory is opened.
+/// Converts a write failure that occurs while a directory is opened.
 pub(crate) fn from_failure(f: Failure) -> OpenError {
     OpenError::Io {
         verb: f.verb,
@@ -123,48 +123,48 @@ pub(crate) fn from_failure(f: Failure) -> OpenError {
     }
 }
 
-/// Why records could not be read.
+/// The reason why records could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The record on disk fails its checksum: another node has it.
+    /// The record on disk fails its checksum. The caller should read it from another node.
     #[error("record {index} is damaged on disk")]
     Damaged {
         /// The first record that can't be read.
         index: u64,
     },
-    /// The log begins behind it.
+    /// The log does not hold the record, for example because it was trimmed.
     #[error("record {index} is not in the log")]
     NotFound {
-        /// What was asked for.
+        /// The requested index.
         index: u64,
     },
-    /// The operating system refused, or the storage was closed.
+    /// A file operation failed, or the storage was closed.
     #[error("could not read record {index}: {message}")]
     Io {
-        /// What was asked for.
+        /// The requested index.
         index: u64,
-        /// What it said.
+        /// The error's text.
         message: String,
     },
 }
 
-/// A write or sync failed. It is final for this process: nothing is known of what was not yet synced, and a
-/// second fsync proves nothing, so every later operation fails too.
+/// A failed write or sync, which is fatal for this process. The state of all unsynced data is unknown, and a second fsync proves nothing,
+/// so every later operation fails too.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("could not {verb} {path}: {message}; nothing can be written any more, the process must end")]
 pub struct Failure {
-    /// What was tried.
+    /// The operation.
     pub verb: &'static str,
-    /// On what.
+    /// The file or directory.
     pub path: PathBuf,
-    /// What the operating system said.
+    /// The text of the operating system's error.
     pub message: String,
-    /// Its kind, e.g. `StorageFull`.
+    /// The error's kind, such as `StorageFull`.
     pub kind: io::ErrorKind,
 }
 
 impl Failure {
-    /// Whether the disk is full, and nothing worse. A failed sync is worse, whatever it says.
+    /// Whether the only problem is a full disk. A failed sync is always worse than that, whatever its error.
     pub(crate) fn is_for_want_of_room(&self) -> bool {
         is_no_room(self.kind) && self.verb != SYNC
     }

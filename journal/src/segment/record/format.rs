@@ -1,15 +1,15 @@
-//! The bytes of a segment file; docs/disk-format.md has the tables.
+//! Encodes and decodes the bytes of an editlog. docs/disk-format.md has the tables.
 //!
-//! Decides whether bytes are a record of this place in this file. Pure: knows no file. All numbers are
+//! It decides whether bytes are a valid record for a given position in a given file. It is pure, and does no I/O. All numbers are
 //! little-endian.
 
 use super::model::RecordKind;
 
-/// Version of every file written here.
+/// The format version of every file that the storage writes.
 pub(crate) const FORMAT_VERSION: u32 = 1;
-/// Bytes of a segment's header block: one page, so that no record shares a sector with it.
+/// The size of an editlog's header block. It is one page, so that no record shares a sector with it.
 pub(crate) const SEGMENT_HEADER_BYTES: u32 = 4096;
-/// Bytes of a record's header.
+/// The size of a record's header.
 pub(crate) const RECORD_HEADER_BYTES: u32 = 64;
 /// Records begin at multiples of this.
 pub(crate) const RECORD_ALIGN: u32 = 8;
@@ -17,7 +17,7 @@ pub(crate) const RECORD_ALIGN: u32 = 8;
 const SEGMENT_MAGIC: [u8; 8] = *b"RDBTELOG";
 const RECORD_MAGIC: [u8; 4] = *b"RDR\x01";
 
-/// A place in the log: a segment's number and a byte in its file. Ordered as the log is written.
+/// A position in the log: an editlog's number and a byte offset in it. Positions sort in the order of writing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) segment: u32,
@@ -37,43 +37,42 @@ impl Position {
     }
 }
 
-/// How a segment follows the one before.
+/// How an editlog follows the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Follows {
-    /// It is the log's first.
+    /// This is the log's first editlog.
     Nothing,
-    /// The one before was full, and ends with a seal that names this one. The header is written before the
-    /// seal is.
+    /// The previous editlog was full, and ends with a seal that names this one. This header is written before the seal.
     Seal,
-    /// The one before had a torn end: the log goes on here from a byte of it, and what lies behind that byte
-    /// is dead for ever. The header is written after everything before that byte was synced.
+    /// The previous editlog had a torn end. The log continues here from a position in it, and the bytes after that position are ignored
+    /// forever. This header is written after everything before that position is synced.
     Cut,
-    /// It is a patch: it continues a segment where that can't be read, and the segment goes on behind it.
+    /// This is a patch. It replaces an unreadable range of an editlog, and the editlog resumes after it.
     Gap,
 }
 
-/// A segment's header block.
+/// An editlog's header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) segment: u32,
-    /// Random; seeds every checksum in the file, so that no other file's record is ever valid here.
+    /// A random number that seeds every checksum in the file, so that no record of another file is valid here.
     pub(crate) generation: u64,
-    /// The incarnation whose file this is.
+    /// The id of the node that owns the file.
     pub(crate) node: u64,
     pub(crate) follows: Follows,
-    /// Where the log ends in the segment before (exclusive).
+    /// The position where the log ends in the previous editlog (exclusive).
     pub(crate) previous_end: Position,
     /// The checksum of the last record before `previous_end`.
     pub(crate) previous_link: u32,
-    /// Everything before was durable when this was written.
+    /// Everything before this position was durable when this header was written.
     pub(crate) durable: Position,
-    /// The index that the next record has, as of the writing.
+    /// The index of the next record at the time of writing.
     pub(crate) next_index: u64,
-    /// What the header before says, in case that its block is lost.
+    /// A copy of the previous editlog's header, in case its block is lost.
     pub(crate) before: Option<HeaderCopy>,
 }
 
-/// What a header block says, without what that says of the one before it.
+/// A copy of a header's fields, without that header's own copy of its predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeaderCopy {
     pub(crate) generation: u64,
@@ -82,13 +81,13 @@ pub(crate) struct HeaderCopy {
     pub(crate) previous_link: u32,
     pub(crate) durable: Position,
     pub(crate) next_index: u64,
-    /// The block's checksum, which the segment's first record links to.
+    /// The block's checksum, which the editlog's first record links to.
     pub(crate) crc: u32,
 }
 
-/// Bytes at the front of a header block that say something.
+/// The number of bytes at the start of a header block that hold its fields.
 pub(crate) const HEADER_FRONT_BYTES: usize = 128;
-/// Where the block has the same bytes once more, and their checksum: what damages few bytes damages one of both only.
+/// The offset of a second copy of the fields and their checksum. Damage to a few bytes hits only one of the copies.
 const HEADER_AGAIN_AT: usize = 2048;
 
 impl Follows {
@@ -112,7 +111,7 @@ impl Follows {
     }
 }
 
-/// Why a segment's header block was refused.
+/// The reason why an editlog's header block was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
     Damaged,
@@ -120,7 +119,7 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// The block, and its checksum, which the first record links to.
+    /// Returns the block and its checksum, which the first record links to.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
         let mut b = vec![0; SEGMENT_HEADER_BYTES as usize];
         let front = self.encode_front();
@@ -132,7 +131,7 @@ impl SegmentHeader {
         (b, crc)
     }
 
-    /// The bytes that say it all.
+    /// Encodes the fields, without the rest of the block.
     pub(crate) fn encode_front(&self) -> [u8; HEADER_FRONT_BYTES] {
         let mut b = [0; HEADER_FRONT_BYTES];
         b[0..8].copy_from_slice(&SEGMENT_MAGIC);
@@ -158,7 +157,7 @@ impl SegmentHeader {
         b
     }
 
-    /// Reads [`SegmentHeader::encode_front`]'s bytes, whose checksum was right.
+    /// Decodes the output of [`SegmentHeader::encode_front`]. The caller has verified its checksum.
     pub(crate) fn decode_front(b: &[u8]) -> Option<Self> {
         let b = b.get(..HEADER_FRONT_BYTES)?;
         if b[..8] != SEGMENT_MAGIC || get_u32(b, 8) != FORMAT_VERSION {
@@ -189,14 +188,14 @@ impl SegmentHeader {
         })
     }
 
-    /// Reads a block; returns it with its checksum.
+    /// Decodes a block, and returns the header with the block's checksum.
     pub(crate) fn decode(b: &[u8]) -> Result<(Self, u32), HeaderError> {
         let crc = check_block(b, SEGMENT_HEADER_BYTES as usize, &SEGMENT_MAGIC)?;
         let header = Self::decode_front(b).ok_or(HeaderError::Damaged)?;
         Ok((header, crc))
     }
 
-    /// Reads what a damaged block says a second time.
+    /// Decodes the second copy of the fields in a damaged block.
     pub(crate) fn decode_again(b: &[u8]) -> Option<Self> {
         let again = HEADER_AGAIN_AT + HEADER_FRONT_BYTES;
         let front = b.get(HEADER_AGAIN_AT..again)?;
@@ -204,7 +203,7 @@ impl SegmentHeader {
         (crc32fast::hash(front) == crc || crate::ignores_checksums()).then(|| Self::decode_front(front))?
     }
 
-    /// What the next segment's header says of this one, whose block has the checksum `crc`.
+    /// Returns the copy that the next editlog's header keeps of this header. `crc` is this block's checksum.
     pub(crate) const fn copy(&self, crc: u32) -> HeaderCopy {
         HeaderCopy {
             generation: self.generation,
@@ -217,8 +216,8 @@ impl SegmentHeader {
         }
     }
 
-    /// The header before this one, from what this one says of it; `before` is what that one said in its turn. `None` if the
-    /// block that comes out is not the one that was.
+    /// Rebuilds the previous editlog's header from the copy in this one. `before` is the copy that the previous header held of its own
+    /// predecessor. Returns `None` if the rebuilt block does not match the original's checksum.
     pub(crate) fn told(&self, before: Option<HeaderCopy>) -> Option<Self> {
         let copy = self.before?;
         let header = SegmentHeader {
@@ -236,7 +235,7 @@ impl SegmentHeader {
     }
 }
 
-/// Closes a block: its last four bytes become the CRC-32 of all before, which is returned.
+/// Writes the CRC-32 of all preceding bytes into the block's last four bytes, and returns it.
 pub(crate) fn seal_block(b: &mut [u8]) -> u32 {
     let at = b.len() - 4;
     let crc = crc32fast::hash(&b[..at]);
@@ -244,8 +243,8 @@ pub(crate) fn seal_block(b: &mut [u8]) -> u32 {
     crc
 }
 
-/// Checks a block's length, magic, checksum and version, in this order: magic and checksum lie where they lie
-/// in every version, so a rotten version is told from a newer one. Returns the checksum.
+/// Checks a block's length, magic, checksum and version, in this order, and returns the checksum. Magic and checksum are at the same place
+/// in every version, so a corrupt version field can't be mistaken for a newer version.
 pub(crate) fn check_block(b: &[u8], bytes: usize, magic: &[u8; 8]) -> Result<u32, HeaderError> {
     if b.len() != bytes || b[..8] != *magic {
         return Err(HeaderError::Damaged);
@@ -260,16 +259,16 @@ pub(crate) fn check_block(b: &[u8], bytes: usize, magic: &[u8; 8]) -> Result<u32
     }
 }
 
-/// What a record is. The control records belong to the storage alone.
+/// The kind of a record. Only the storage itself sees the control records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A record of the log.
     Log(RecordKind),
-    /// Removes every log record from `index` on; what follows replaces them.
+    /// Removes every log record from `index` on. The following records replace them.
     Truncate,
-    /// Says only what every header says: durable up to here, committed up to there.
+    /// Carries only the fields that every header has: the durable position and the committed end.
     Mark,
-    /// The segment ends; `term` and `leader` hold the number and generation of the next.
+    /// Ends the editlog. `term` and `leader` hold the next editlog's number and generation.
     Seal,
 }
 
@@ -307,16 +306,16 @@ pub(crate) struct RecordHeader {
     pub(crate) term: u64,
     pub(crate) leader: u64,
     pub(crate) index: u64,
-    /// Everything before was durable when this record's batch was written.
+    /// Everything before this position was durable when this record's batch was written.
     pub(crate) durable: Position,
-    /// Every record below this index was known to be committed then; 0 when none was.
+    /// Every record below this index was known to be committed at that time. 0 means none.
     pub(crate) committed_end: u64,
-    /// The checksum of the header before.
+    /// The checksum of the previous header.
     pub(crate) link: u32,
 }
 
 impl RecordHeader {
-    /// The 64 bytes as they lie at `at` in a segment of `generation`, and their checksum.
+    /// Encodes the 64 bytes for position `at` in an editlog of `generation`. Returns them with their checksum.
     pub(crate) fn encode(&self, generation: u64, at: Position) -> ([u8; RECORD_HEADER_BYTES as usize], u32) {
         let mut b = [0; RECORD_HEADER_BYTES as usize];
         b[0..4].copy_from_slice(&RECORD_MAGIC);
@@ -334,8 +333,8 @@ impl RecordHeader {
         (b, crc)
     }
 
-    /// The header at the beginning of `b`, if these bytes were written at `at` in a segment of `generation`;
-    /// with its checksum.
+    /// Decodes the header at the start of `b` and returns it with its checksum. Returns `None` unless the bytes were written at `at` in an
+    /// editlog of `generation`.
     pub(crate) fn decode(b: &[u8], generation: u64, at: Position) -> Option<(Self, u32)> {
         let b = b.get(..RECORD_HEADER_BYTES as usize)?;
         if b[..4] != RECORD_MAGIC {
@@ -359,25 +358,25 @@ impl RecordHeader {
         Some((header, crc))
     }
 
-    /// Bytes from this record's begin to the next one's.
+    /// Returns the distance in bytes from the start of this record to the next.
     pub(crate) const fn span(&self) -> u64 {
         record_span(self.payload_bytes as usize)
     }
 
-    /// Whether `payload` is this record's.
+    /// Whether `payload` matches this header's length and checksum.
     pub(crate) fn owns(&self, payload: &[u8], generation: u64, at: Position) -> bool {
         payload.len() == self.payload_bytes as usize
             && (checksum(generation, at, payload) == self.payload_crc || crate::ignores_checksums())
     }
 }
 
-/// Bytes that a record with a payload of `payload_bytes` takes.
+/// Returns the size on disk of a record with a payload of `payload_bytes`.
 pub(crate) const fn record_span(payload_bytes: usize) -> u64 {
     (RECORD_HEADER_BYTES as u64 + payload_bytes as u64).next_multiple_of(RECORD_ALIGN as u64)
 }
 
-/// CRC-32 of `bytes`, seeded with the file that they are in and their record's place in it: an old record
-/// that a recycled file, a misdirected write or a copied sector brings back has the wrong seed (H7).
+/// Returns the CRC-32 of `bytes`, seeded with the file's generation and the record's position. A stale record from a recycled file, a
+/// misdirected write or a copied sector has the wrong seed (H7).
 pub(crate) fn checksum(generation: u64, at: Position, bytes: &[u8]) -> u32 {
     let mut seed = [0; 16];
     if !redoubt_env::planted::on("h07_no_generation") {

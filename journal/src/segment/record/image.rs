@@ -1,22 +1,22 @@
-//! The bytes of one segment, and places in them.
+//! Holds the bytes of one editlog in memory, and finds records in them.
 
 use super::format::{Position, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
 
-/// A segment file's header and bytes.
+/// An editlog's header and bytes.
 pub(crate) struct Image<'a> {
     pub(crate) header: &'a SegmentHeader,
     /// Checksum of the header block.
     pub(crate) header_crc: u32,
     /// The whole file, the header block included.
     pub(crate) bytes: &'a [u8],
-    /// The file is lost, or cut off within the header block.
+    /// Whether the file is lost, or ends within the header block.
     pub(crate) is_lost: bool,
-    /// Everything before was durable, as the file beside the log tells.
+    /// Everything before this position was durable, according to the file `end`.
     pub(crate) witness: Position,
 }
 
 impl<'a> Image<'a> {
-    /// A file that is there, and of which nothing else tells.
+    /// Wraps a file that exists and has no witness.
     pub(crate) fn new(header: &'a SegmentHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
         Image {
             header,
@@ -36,7 +36,7 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// The cursor of a segment without records.
+    /// Returns the cursor of an editlog without records.
     pub(crate) const fn start(header_crc: u32) -> Self {
         Cursor {
             offset: SEGMENT_HEADER_BYTES,
@@ -45,14 +45,14 @@ impl Cursor {
     }
 }
 
-/// A seal, as it was found.
+/// The contents of a seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sealed {
     pub(crate) next_segment: u64,
     pub(crate) next_generation: u64,
 }
 
-/// The record at `at`, its payload checked too.
+/// Returns the header and checksum of the record at `at`, if both its header and its payload are valid.
 pub(crate) fn record_at(image: &Image<'_>, at: Position) -> Option<(RecordHeader, u32)> {
     let generation = image.header.generation;
     let bytes = image.bytes.get(at.offset as usize..)?;

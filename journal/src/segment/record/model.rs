@@ -1,44 +1,44 @@
-//! What a journal node stores, in plain numbers: the consensus library is not known here.
+//! Defines the data that a journal node stores. It uses plain numbers and does not know the consensus library.
 
 use bytes::Bytes;
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::time::Duration;
 
-/// The identity of a log record. Terms never fall from one record to the next; indexes are dense.
+/// The id of a log record. Indexes are consecutive, and terms never decrease from one record to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
-    /// The term it was proposed in.
+    /// The term in which the record was proposed.
     pub term: u64,
     /// The node that proposed it.
     pub leader: u64,
-    /// Its place in the log.
+    /// The record's index in the log.
     pub index: u64,
 }
 
-/// What a record is to consensus.
+/// The role of a record in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordKind {
-    /// Without content: a new leader's first record.
+    /// A new leader's first record, which has no payload.
     Blank,
     /// An entry of the application.
     Normal,
-    /// A change of the group's membership.
+    /// A change of the Raft group's membership.
     Membership,
 }
 
 /// One record of the log. Cloning shares the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRecord {
-    /// Its identity.
+    /// The record's id.
     pub id: LogId,
-    /// What it is.
+    /// The record's kind.
     pub kind: RecordKind,
-    /// Its content, opaque here; [`PAYLOAD_BYTES_MAX`] at most.
+    /// The record's contents, which the storage does not interpret. At most [`PAYLOAD_BYTES_MAX`].
     pub payload: Bytes,
 }
 
-/// Payload of one record at most, bytes: four times what a node decodes from the network, so that only a bug
-/// can exceed it, and small enough that a damaged length never makes a reader allocate without bound.
+/// The maximum size of a record's payload. It is four times the largest message that a node decodes, so only a bug can exceed it. It also
+/// bounds how much a reader allocates for a damaged length.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A vote, or a term that was seen.
@@ -46,7 +46,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub struct Vote {
     /// The term.
     pub term: u64,
-    /// The node voted for; 0 stands for none.
+    /// The node that got the vote, or 0 for none.
     pub node: u64,
     /// Whether a majority is known to have granted it.
     pub committed: bool,
@@ -55,15 +55,15 @@ pub struct Vote {
 /// One node of the first membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedMember {
-    /// Its incarnation.
+    /// The node's id.
     pub node: NodeId,
-    /// Its label.
+    /// The node's name.
     pub name: String,
-    /// Where its peers reach it, `host:port`.
+    /// The address where peers reach the node, as `host:port`.
     pub address: String,
 }
 
-/// What bootstrap gave every node, identical on each (H6).
+/// The result of bootstrap, which is identical on every node (H6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMembershipSeed {
     /// The cluster.
@@ -74,61 +74,61 @@ pub struct ClusterMembershipSeed {
     pub members: Vec<SeedMember>,
 }
 
-/// Who this data directory is. Minted when the directory is formatted, so that a node that lost its disk
-/// can't act on what it promised before (H6).
+/// The identity of a data directory. Formatting creates a new one, so a node that lost its disk can't act as the member whose votes and
+/// acknowledgements it has forgotten (H6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The incarnation.
+    /// The node's id.
     pub node: NodeId,
-    /// The label that the directory was formatted for.
+    /// The node name that the directory was formatted for.
     pub name: String,
-    /// What bootstrap said; `None` before.
+    /// The result of bootstrap, or `None` before it.
     pub cluster: Option<ClusterMembershipSeed>,
 }
 
-/// Who runs the storage's work.
+/// Where the storage's work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// The [workers](crate::workers): one at a time for votes and log, others for reads that miss the cache and for background work.
+    /// On the [workers](crate::workers). One at a time writes votes and the log. Others serve reads that miss the cache, and do background
+    /// work.
     Threads,
-    /// Within the submitting call: for simulations. Marks are written by [`crate::segment::Storage::idle`].
+    /// Within the submitting call, for simulations. [`crate::segment::Storage::idle`] writes the marks.
     Immediate,
-    /// Only in [`crate::segment::Storage::turn`]: for tests that decide what is coalesced.
+    /// Only in [`crate::segment::Storage::turn`], for tests that control which operations share a batch.
     Manual,
 }
 
-/// How the storage behaves. None of it changes the disk's format, and all of it may differ at each opening.
+/// The storage's settings. None affects the disk format, so all may change between starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Length at which a segment is sealed, bytes; a record that is larger has a longer segment of its own.
+    /// The length at which an editlog is sealed. A larger record gets a longer editlog of its own.
     pub segment_bytes: u32,
-    /// Bytes of payload kept in memory behind the log's end, for 20 seconds at most. Records not yet written stay beyond it.
+    /// How many bytes of the newest payloads stay in memory, for at most 20 seconds. Unwritten records stay even beyond this limit.
     pub cache_bytes: u64,
-    /// How far a segment is filled with zeros ahead of its end, bytes, so that most syncs change no metadata.
-    /// The batch that crosses what is filled pays for the next stretch: with 4 MiB the 99th percentile of
-    /// small appends was two to three times that with 1 MiB, at the same median.
+    /// How many bytes of zeros are written ahead of an editlog's end, so that most syncs change no metadata. The batch that passes the
+    /// zeros pays for the next stretch. With 4 MiB, the 99th percentile of small appends was two to three times as high as with 1 MiB, at
+    /// the same median.
     pub zero_ahead_bytes: u32,
-    /// How much of the disk is kept in hand beyond the segment to come, bytes, so that elections and leases go on when the
-    /// disk is full (H4); with [`Execution::Threads`] only.
+    /// How many bytes are reserved in addition to the next editlog, so that elections and leases continue on a full disk (H4). Applies only
+    /// with [`Execution::Threads`].
     pub reserve_bytes: u64,
-    /// Bytes of payload that one write takes at most, before it is synced and answered.
+    /// The maximum payload bytes in one write, before it is synced and acknowledged.
     pub batch_bytes: u64,
-    /// How long the log is quiet before it is marked durable up to its end (H7).
+    /// How long the log must be idle before a mark states that it is durable up to its end (H7).
     pub idle_after: Duration,
-    /// How long after the last time all files are read again, to see whether they still can be; with
-    /// [`Execution::Threads`] only.
+    /// The interval between scrubs, which reread all files to find corruption. Applies only with [`Execution::Threads`].
     pub scrub_every: Duration,
-    /// How fast that is done at most, bytes per second.
+    /// The maximum speed of a scrub.
     pub scrub_bytes_per_second: u64,
-    /// Adjacent editlogs are merged into one of so many bytes at most; one that has more than half of that stays as it is.
+    /// The maximum size of a merged file. A file with more than half of this size is not merged.
     pub merge_bytes: u64,
-    /// So many are merged, or fewer that have half of [`Options::merge_bytes`] together.
+    /// How many files start a merge. Fewer are enough if they total half of [`Options::merge_bytes`].
     pub merge_at_files: usize,
-    /// How long after a roll, or after the last merge, it is seen whether there are editlogs to merge; with [`Execution::Threads`] only.
+    /// The delay after a roll or a merge until the next check for editlogs to merge. Applies only with [`Execution::Threads`].
     pub merge_every: Duration,
-    /// How fast they are read and written at most, bytes per second.
+    /// The maximum speed at which a merge reads and writes.
     pub merge_bytes_per_second: u64,
-    /// Who does the work.
+    /// Where the work runs.
     pub execution: Execution,
 }
 
@@ -152,12 +152,13 @@ impl Default for Options {
     }
 }
 
-/// On a volume of fewer editlogs than this of the usual size, they are smaller.
+/// A volume that fits fewer editlogs of the default size gets smaller editlogs.
 const EDITLOGS_OF_A_VOLUME: u64 = 32;
 const MIB: u64 = 1024 * 1024;
 
 impl Options {
-    /// For a directory on a volume of so many bytes: on a small one smaller editlogs, and less in hand, so that most of it is for data.
+    /// Returns the options for a volume of `volume_bytes`. A small volume gets smaller editlogs and a smaller reserve, so that most of it
+    /// holds data.
     pub fn fitting(volume_bytes: u64) -> Options {
         let usual = Options::default();
         let editlog = (volume_bytes / EDITLOGS_OF_A_VOLUME / MIB).max(1) * MIB;
@@ -173,19 +174,19 @@ impl Options {
     }
 }
 
-/// What was found when a directory was opened.
+/// The state that recovery found in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Who the directory is.
+    /// The directory's identity.
     pub identity: Identity,
-    /// The last vote saved; `None` if there was none ever.
+    /// The last saved vote, or `None` if there never was one.
     pub vote: Option<Vote>,
     /// The log's last record.
     pub last: Option<LogId>,
-    /// The last record known to be committed: a lower bound, since it is saved lazily (H8).
+    /// The last record known to be committed. This is a lower bound, because it is saved lazily (H8).
     pub committed: Option<LogId>,
-    /// Bytes of a torn write that were cut: never acknowledged ones.
+    /// The bytes of a torn write that were cut off. They were never acknowledged.
     pub truncated_bytes: u64,
-    /// What the log had made of the state machine up to where it was trimmed; `None` if it was not.
+    /// The state machine at the last trimmed record, or `None` if nothing was trimmed.
     pub beginning: Option<Vec<u8>>,
 }

@@ -1,4 +1,4 @@
-//! The segments of a directory, and what tells of those whose header is damaged or that are gone.
+//! Finds a directory's editlogs, and rebuilds damaged or missing headers from their copies.
 
 use crate::segment::files::end::Witness;
 use crate::segment::files::file;
@@ -14,20 +14,20 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A segment file that was found.
+/// An editlog that recovery found.
 #[derive(Clone)]
 pub(crate) struct Found {
     pub(crate) header: SegmentHeader,
     pub(crate) crc: u32,
     pub(crate) lies: Lies,
-    /// Its block is damaged: others told what was in it.
+    /// Whether the header block is damaged, so that the header came from a copy.
     pub(crate) is_spoilt: bool,
-    /// There is no file, or it is cut off within the block.
+    /// Whether the file is missing, or ends within the header block.
     pub(crate) is_lost: bool,
 }
 
 impl Found {
-    /// Its file. Opened where it is needed: a long journal has more files than a process may have open.
+    /// Opens the editlog's file. It is not kept open, because a long journal has more files than a process may open.
     pub(crate) fn file(&self, files: &dyn Files) -> Result<Arc<dyn File>, OpenError> {
         let opened = self.lies.open(files, Mode::Write);
         opened.map_err(OpenError::io("open", &self.lies.path))
@@ -47,9 +47,9 @@ impl Found {
         }
     }
 
-    /// Makes a header block again that is damaged or lost, byte for byte as it was.
+    /// Restores a damaged or lost header block, byte for byte.
     ///
-    /// In its place, where there is one: a crash meanwhile leaves it damaged, as it is.
+    /// An existing block is overwritten in place: a crash can only leave it damaged, as it was before.
     pub(crate) fn mend(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
         let (block, _) = self.header.encode();
         let write = |file: &dyn File, at| {
@@ -78,20 +78,20 @@ impl Found {
     }
 }
 
-/// Segments that may be missing at most: one is told by the next, or by the witness.
+/// The maximum number of missing editlogs. The header of each must come from the next editlog or from the file `end`.
 const LOST_MAX: usize = 8;
 
-/// What a directory has of a log.
+/// The files of a log that a directory holds.
 pub(crate) struct Directory {
-    /// In order, each with a header that checks out, or is told by others.
+    /// The editlogs in order, each with a valid or rebuilt header.
     pub(crate) segments: Vec<Found>,
-    /// The merged files that segments lie in.
+    /// The merged files that hold some of these editlogs.
     pub(crate) merged: Vec<merged::Found>,
-    /// Names of files that nothing is read from: what an interrupted merge left.
+    /// The names of unused files, which an interrupted merge or trim left.
     pub(crate) leftovers: Vec<String>,
 }
 
-/// Removes these files.
+/// Durably removes the files named in `leftovers`.
 pub(crate) fn remove(files: &dyn Files, dir: &Path, leftovers: &[String]) -> Result<(), Failure> {
     for name in leftovers {
         file::remove(files, &dir.join(name))?;
@@ -105,17 +105,17 @@ pub(crate) fn remove(files: &dyn Files, dir: &Path, leftovers: &[String]) -> Res
 /// The merged files of a directory.
 #[derive(Default)]
 struct MergedFiles {
-    /// Those of fewest segments first.
+    /// The files with a readable table, those with the fewest editlogs first.
     found: Vec<merged::Found>,
-    /// Of which both tables are damaged.
+    /// The files whose tables are both damaged.
     damaged: Vec<((u32, u32), OpenError)>,
 }
 
 impl MergedFiles {
-    /// Looks for them among `names`, `alone` being the segments that have files of their own.
+    /// Finds the merged files among `names`. `alone` holds the editlogs that have their own files.
     ///
-    /// One of which all segments lie elsewhere is none: nothing was removed for it, since that begins when it is finished. So
-    /// it does not matter what became of it.
+    /// Ignores a merged file whose editlogs all exist elsewhere. A merge removes the originals only after it has finished, so no data
+    /// depends on such a file.
     fn find(
         files: &dyn Files,
         dir: &Path,
@@ -142,11 +142,11 @@ impl MergedFiles {
     }
 }
 
-/// Where each segment lies that is in a merged file, and what that file's table says of its header.
+/// For each editlog in a merged file: its location, and its header according to that file's table.
 type Homes = BTreeMap<u32, (Lies, (SegmentHeader, u32))>;
 
-/// Chooses where each segment is read from: of the merged files that have all of it the one with most segments, or else its
-/// own file, or else a merged one that has lost some of it.
+/// Chooses the file from which each editlog is read. The first choice is the merged file with the most editlogs that holds all of its
+/// bytes. The second is its own file, and the last is a merged file that holds only a part of it.
 fn homes(dir: &Path, merged: &[merged::Found], alone: &BTreeSet<u32>) -> Homes {
     let (mut whole, mut partly) = (Homes::new(), Homes::new());
     for found in merged.iter().rev() {
@@ -166,7 +166,7 @@ fn homes(dir: &Path, merged: &[merged::Found], alone: &BTreeSet<u32>) -> Homes {
     whole
 }
 
-/// What `dir` has of a log that begins with segment `first`.
+/// Finds the files in `dir` of a log that begins with editlog `first`.
 pub(crate) fn find(
     files: &dyn Files,
     dir: &Path,
@@ -205,11 +205,12 @@ pub(crate) fn find(
             .get(&number)
             .map_or_else(|| alone.clone(), |(lies, _)| lies.clone());
         let block = Block::read(files, &lies, number)?;
-        // One that a merged file has lost gets a file of its own again: what a merged file has the length for, it has.
+        // An editlog that is missing from its merged file gets its own file again. The merged file must not grow, because its length shows
+        // which editlogs it holds.
         lie.push(if block.is_lost { alone } else { lies });
         read.push(block);
     }
-    // From the last one back: each tells the one before.
+    // Go backwards, because each header holds a copy of the previous one.
     for at in (0..read.len()).rev() {
         let number = first + at as u32;
         if read[at].header.is_some() {
@@ -222,7 +223,7 @@ pub(crate) fn find(
         };
         let told_beside = witness.map(|w| w.header).filter(|h| h.segment == number);
         let told_by_table = homes.get(&number).map(|(_, told)| *told);
-        // Only if the block that is made of it is the one that was: the first record links to that.
+        // Use the copy only if the rebuilt block has the original checksum, which the first record links to.
         let told_by_table = told_by_table.filter(|(header, crc)| header.encode().1 == *crc);
         read[at].header = told_by_table.or_else(|| told_by_next().or(told_beside).map(with_crc));
     }
@@ -283,7 +284,7 @@ pub(crate) fn find(
 }
 
 impl Directory {
-    /// Where the segments lie and end.
+    /// Returns the locations and ends of the editlogs.
     pub(crate) fn layout(&self) -> Layout {
         let merged = self.segments.iter().filter(|s| s.lies.part.is_some());
         let ends = self.segments.iter().zip(self.segments.iter().skip(1));
@@ -297,9 +298,9 @@ impl Directory {
     }
 }
 
-/// What a segment's own header block says.
+/// The result of reading an editlog's own header block.
 struct Block {
-    /// With the checksum of its block.
+    /// The header, with the checksum of its block.
     header: Option<(SegmentHeader, u32)>,
     is_spoilt: bool,
     is_lost: bool,
@@ -337,7 +338,7 @@ impl Block {
                     is_lost: false,
                 })
             }
-            // What can't be read at all tells nothing.
+            // An unreadable block yields no header.
             Err(OpenError::Io { source, .. }) if is_unreadable(&source) => Ok(Block {
                 is_lost: false,
                 ..lost
@@ -347,7 +348,7 @@ impl Block {
     }
 }
 
-/// A header that others tell, and the checksum that its block has.
+/// Returns a rebuilt header with the checksum of its block.
 fn with_crc(header: SegmentHeader) -> (SegmentHeader, u32) {
     let (_, crc) = header.encode();
     (header, crc)

@@ -1,4 +1,4 @@
-//! Behind damage: where reading can go on, and how much is missing until then. Pure, like [`super::recover`].
+//! Finds where reading can resume after damage, and which records are missing. It is pure, like [`super::recover`].
 
 use super::recover::{Learnt, Walked};
 use crate::segment::files::index::LogIndex;
@@ -6,8 +6,8 @@ use crate::segment::files::patch::Gap;
 use crate::segment::record::format::{Follows, Kind, Position, RECORD_ALIGN, SegmentHeader};
 use crate::segment::record::image::{Cursor, Image, record_at};
 
-/// What would close the damage behind `walked`: where reading can go on, and which records are missing until then.
-/// `next` is the header behind this segment. `None` when that says that the segment ends before the damage.
+/// Describes the gap that begins where `walked` stopped: where reading can resume, and which records are missing. `next` is the next
+/// editlog's header. Returns `None` if that header says that this editlog ends before the damage.
 pub(crate) fn behind(
     image: &Image<'_>,
     next: Option<&SegmentHeader>,
@@ -24,8 +24,8 @@ pub(crate) fn behind(
     let id_at = |index: u64| walked.log.ids.get(index).or_else(|| before.ids.get(index));
     let further_behind = learnt.get(&from).copied();
     let gap = |resume: Cursor, end: Option<u64>, term_behind: Option<u64>| {
-        // It goes on below where it stopped, or in an earlier term (a leader may have records of older terms than those
-        // that it replaces): the removal of what is above is among what is missing.
+        // If the log resumes at a lower index or in an earlier term, the gap contained a truncation. The term can be earlier because a
+        // leader's records may be older than those that they replace.
         let term_behind = term_behind.into_iter().chain(further_behind).min();
         let mut first = end.map_or(next_index, |end| end.min(next_index));
         while let Some(last) = first.checked_sub(1).and_then(id_at)
@@ -53,7 +53,7 @@ pub(crate) fn behind(
             cut_short: false,
         }
     };
-    // More records than it had room for can't have lain there: whatever says so is not to be believed, whatever its checksum.
+    // Reject a claim that more records are missing than fit in the gap, even if its checksum is valid.
     let told = |resume: Cursor, end: u64, term: Option<u64>| {
         let gap = gap(resume, Some(end), term);
         (end.saturating_sub(next_index) <= gap.room()).then_some(gap)
@@ -93,8 +93,8 @@ pub(crate) fn behind(
         };
         return told(resume, next.next_index, None);
     }
-    // Nothing but marks, or headers without their payloads, behind it; or nothing at all, and how much there was is not told:
-    // the witness may be older than the last records.
+    // Only marks or headers without payloads follow the damage, or nothing at all. The number of missing records is unknown, because the
+    // file `end` may be older than the last records.
     if let Some(marks) = marks {
         return Some(gap(marks, None, None));
     }
@@ -118,19 +118,19 @@ pub(crate) fn behind(
     })
 }
 
-/// What intact records behind damage tell of the index at which they go on.
+/// The evidence that intact records after damage give about the log's index.
 enum Told {
-    /// A record of this index and term.
+    /// A record with this index and term follows.
     Next(u64, u64),
-    /// Whatever came before: everything from this index on is removed.
+    /// A truncation from this index on follows, whatever came before it.
     Removal(u64),
-    /// The segment ends at this index.
+    /// The editlog ends at this index.
     End(u64),
-    /// They end here, and told nothing.
+    /// The intact records end at this offset without giving an index.
     Nothing(u32),
 }
 
-/// Follows intact records from `from` until one tells where the log is.
+/// Follows intact records from `from` until one of them gives an index.
 fn follow(image: &Image<'_>, from: Cursor, limit: u32) -> Told {
     let mut end = from;
     while end.offset < limit {

@@ -62,7 +62,7 @@ pub(crate) fn open(
     }
     let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
     let space = Arc::new(space);
-    // All that is written from here on, but for what the log can do without.
+    // All later writes wait for space, except those that the log can do without.
     let patient = PatientFiles::new(env.files().clone(), space.clone());
     let patient = env.clone().with_files(Arc::new(patient));
     let (identity_slots, identity) = load_identity(&**patient.files(), dir, name)?;
@@ -135,8 +135,8 @@ pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>
     })
 }
 
-/// Makes an empty directory a node's. The identity comes last: with it the directory is formatted, without it
-/// nobody has acted for it yet, and what a crashed formatting left is replaced.
+/// Formats an empty directory for a node. The identity is written last, and marks the directory as formatted. Without it no node has used
+/// the directory, so the remains of a crashed format are replaced.
 fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]) -> Result<(), OpenError> {
     let files = &**env.files();
     refuse_orphans(files, dir, names)?;
@@ -189,7 +189,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
     files.sync_dir(dir).map_err(OpenError::io("sync", dir))
 }
 
-/// A new incarnation: whatever stood in this directory before, this node has promised nothing (H6).
+/// Creates a new node id. No vote or acknowledgement from the directory's past binds it (H6).
 fn mint(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
     let random = if redoubt_env::planted::on("h06_identity_by_name") {
         u64::from(crc32fast::hash(name.as_bytes()))
@@ -202,7 +202,7 @@ fn mint(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
     })
 }
 
-/// Without an identity, a vote or a record can only mean that the identity was lost.
+/// Refuses a directory that has a vote or records but no identity. That can only mean that the identity was lost.
 fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(), OpenError> {
     let missing = || OpenError::Missing {
         path: dir.join(IDENTITY),
@@ -229,7 +229,7 @@ fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(),
     Ok(())
 }
 
-/// Whose directory it is, and whether a copy of that is damaged; nothing is changed.
+/// Returns the directory's identity, and whether a copy of it is damaged. Changes nothing.
 pub(crate) fn peek_identity(files: &dyn Files, dir: &Path) -> Result<(Identity, bool), OpenError> {
     let path = dir.join(IDENTITY);
     let (payload, damaged) = Slots::peek(files, &path, IDENTITY_MAGIC)?;
@@ -237,7 +237,7 @@ pub(crate) fn peek_identity(files: &dyn Files, dir: &Path) -> Result<(Identity, 
     Ok((identity, damaged))
 }
 
-/// Whether a copy of the vote is damaged; nothing is changed.
+/// Whether a copy of the vote is damaged. Changes nothing.
 pub(crate) fn peek_vote(files: &dyn Files, dir: &Path) -> Result<bool, OpenError> {
     let path = dir.join(VOTE);
     let (payload, damaged) = Slots::peek(files, &path, VOTE_MAGIC)?;
@@ -281,7 +281,7 @@ fn garbled(path: &Path) -> OpenError {
     }
 }
 
-/// The log as recovered, ready to be written on.
+/// The recovered log, ready for writing.
 struct Log {
     first_segment: u32,
     beginning: Option<Beginning>,
@@ -313,13 +313,14 @@ impl Log {
         for spoilt in &scan.spoilt {
             spoilt.mend(files, dir)?;
         }
-        // Only now: what is left over is needed by nothing that was read.
+        // Remove the unused files only now that the log has been read without them.
         found::remove(files, dir, &scan.leftovers).map_err(from_failure)?;
         if let Some(beginning) = scan.beginning.as_ref().filter(|_| scan.beginning_is_spoilt) {
             beginning.publish(files, dir, space).map_err(from_failure)?;
         }
         let found = &scan.last;
-        // A merged file is never written to: what followed there is lost, and nothing told of it.
+        // A merged file is never written to, so continue in a new editlog. The log ends in a merged file only if later editlogs were lost
+        // without a witness.
         let cut = scan.cut || found.lies.part.is_some();
         let active = if cut && !redoubt_env::planted::on("h07_torn_end_is_kept") {
             cut_here(env, dir, options, found, scan.end, &scan.index, space)?
@@ -337,7 +338,7 @@ impl Log {
         let mut generations = scan.generations;
         generations.insert(active.header.segment, active.header.generation);
         let mut layout = scan.layout;
-        // One behind it was made for a seal that was never written.
+        // A later editlog may exist that was created for a seal that was never written. Ignore the end that its header gives.
         layout.ends.retain(|number, _| *number < active.header.segment);
         let first_segment = scan.beginning.as_ref().map_or(0, |b| b.segment);
         if active.header.follows != Follows::Nothing {
@@ -358,9 +359,8 @@ impl Log {
     }
 }
 
-/// Makes a torn end's cut permanent: the log goes on in a new segment whose header says where in the old one
-/// it continues. Not one torn byte is overwritten, and none can be taken for a record again, whatever the
-/// marks of later records say.
+/// Cuts off a torn end permanently. The log continues in a new editlog, whose header says where the old one ends. No torn byte is
+/// overwritten, and none can be mistaken for a record again, whatever later marks say.
 fn cut_here(
     env: &Env,
     dir: &Path,

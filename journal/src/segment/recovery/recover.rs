@@ -1,12 +1,11 @@
-//! Recovery: from the bytes of the segments to what the log holds, and where it goes on.
+//! Derives the log's contents and its end from the bytes of the editlogs.
 //!
-//! Decides for every damaged byte whether it is a *torn* write, which nobody was told of and which is cut, or
-//! *rot* of something promised, which never is (H7). Pure: bytes in, decisions out.
+//! Recovery classifies all damage (H7). A *torn* write was never acknowledged, and is cut off. *Corruption* affects data that was durable,
+//! and is never cut off. The module is pure: it takes bytes and returns decisions.
 //!
-//! The rule: every header says up to where the log was durable when it was written, and that was true
-//! whether or not the header's own write survived. So the highest such mark in any header that checks out
-//! tells what must be readable; damage below it is rot. Behind damage the next thing that looks like a record
-//! is not trusted as one, only as a witness: its checksum binds it to this file and this place.
+//! Every header states up to where the log was durable when it was written. That statement was true whether or not the header's own write
+//! survived. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption. A
+//! record after the damage is trusted only as a witness, because its checksum binds it to this file and position.
 
 use super::gap;
 use crate::segment::files::index::{LogIndex, SegmentLog};
@@ -18,57 +17,57 @@ use crate::segment::record::image::{Cursor, Image, Sealed, record_at};
 use crate::segment::record::model::LogId;
 use std::collections::BTreeMap;
 
-/// How far a segment's records go.
+/// The result of reading an editlog's records as far as they are valid.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Walked {
     pub(crate) log: SegmentLog,
     pub(crate) end: Cursor,
     pub(crate) sealed: Option<Sealed>,
-    /// Where the last patch led to.
+    /// The offset where reading resumed after the last patch.
     pub(crate) patched_to: Option<u32>,
-    /// The removals that were read: where, and of everything from which index on.
+    /// The truncations that were read: the offset of each, and the first index that it removed.
     pub(crate) removals: Vec<(u32, u64)>,
-    /// Where records were read, and their terms; only where there are patches.
+    /// The offset and term of each record that was read. Filled only if there are patches.
     pub(crate) terms: Vec<(u32, u64)>,
 }
 
-/// What stopped recovery.
+/// The reason why recovery stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Damage where data was durable; with what would close it, unless what is around it does not tell.
+    /// Durable data is damaged. `gap` describes the missing records, unless the surrounding data does not determine them.
     Rot {
         segment: u32,
         offset: u32,
         index: u64,
         gap: Option<Gap>,
     },
-    /// Checksums are right, content isn't: a bug, or files of two histories in one directory; or, where a gap lies before
-    /// it, what the gap held. `term` is that of the record that does not fit.
+    /// The checksums are valid, but the contents do not fit. The cause is a bug, files of two histories in one directory, or the contents
+    /// of an earlier gap. `term` is the term of the record that does not fit.
     Contradiction {
         segment: u32,
         what: String,
         term: Option<u64>,
     },
-    /// The segment that must follow is not there.
+    /// The editlog that must follow is missing.
     Missing { segment: u64 },
 }
 
-/// What lies behind the last good record.
+/// The state of the bytes after the last valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tail {
-    /// Zeros: the log goes on here.
+    /// Only zeros follow, so the log continues here.
     Clean,
-    /// A write that was never acknowledged: so many bytes of it are cut.
+    /// A write that was never acknowledged. `bytes` of it are cut off.
     Torn { bytes: u64 },
-    /// Something durable that can't be read.
+    /// Durable data that can't be read.
     Rot,
 }
 
-/// Reads records while they check out and link, up to `stop` if that is given. Where they don't, the newest of the
-/// `patches` that continues there goes on.
+/// Reads records while their checksums and links are valid, up to `stop` if given. At an invalid record, it continues in the newest of the
+/// `patches` for that place.
 ///
 /// # Errors
-/// A contradiction: a record with right checksums that does not fit behind `before`.
+/// A contradiction, when a record with valid checksums does not continue the log that `before` begins.
 pub(crate) fn walk(
     image: &Image<'_>,
     before: &LogIndex,
@@ -105,7 +104,7 @@ pub(crate) fn walk(
                     None => log.miss(*id),
                 }
             }
-            // No reader can walk across, also where there was nothing but marks.
+            // Start a new place: no reader can walk across the gap, even if it held only marks.
             log.places.miss();
             end = patch.resume;
             patched_to = Some(end.offset);
@@ -144,7 +143,7 @@ pub(crate) fn walk(
             }
         }
         log.committed_end = log.committed_end.max(header.committed_end);
-        // A span that overflows a segment's 32 bits was refused by `record_at`.
+        // `record_at` has refused any span that would overflow an editlog's 32-bit offsets.
         end = Cursor {
             offset: end.offset + header.span() as u32,
             link: crc,
@@ -160,7 +159,7 @@ pub(crate) fn walk(
     })
 }
 
-/// Judges what lies behind the last good record, which ends at `end`.
+/// Classifies the bytes after the last valid record, which ends at `end`.
 pub(crate) fn judge_tail(image: &Image<'_>, end: u32) -> Tail {
     let rest = image.bytes.get(end as usize..).unwrap_or_default();
     let Some(last) = rest.iter().rposition(|b| *b != 0) else {
@@ -178,8 +177,8 @@ pub(crate) fn judge_tail(image: &Image<'_>, end: u32) -> Tail {
     }
 }
 
-/// The highest durable position named by any header at or behind `from` that checks out. A header is enough:
-/// its statement was true when it was written, whatever became of its payload.
+/// Returns the highest durable position that any valid header at or after `from` states. The payload need not be valid, because the
+/// statement was true when the header was written.
 pub(crate) fn highest_mark(image: &Image<'_>, from: u32) -> Option<Position> {
     let segment = image.header.segment;
     (from as usize..image.bytes.len())
@@ -195,22 +194,22 @@ pub(crate) fn highest_mark(image: &Image<'_>, from: u32) -> Option<Position> {
         .max()
 }
 
-/// How one segment ends, the one behind it being known.
+/// How an editlog ends, given the editlog after it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The next segment goes on where it says.
+    /// The next editlog continues from the position that its header gives.
     Continued,
-    /// The log ends here, and goes on at the cursor, in this file unless `cut`.
+    /// The log ends at the cursor. Writing continues in this file, unless `cut` is set.
     Last { end: Cursor, torn_bytes: u64, cut: bool },
 }
 
-/// One segment as it was judged.
+/// The result of recovering one editlog.
 pub(crate) struct Judged {
     pub(crate) log: SegmentLog,
     pub(crate) end: End,
-    /// As of [`Walked`].
+    /// The truncations, as in [`Walked`].
     pub(crate) removals: Vec<(u32, u64)>,
-    /// As of [`Walked`].
+    /// The records' terms, as in [`Walked`].
     pub(crate) terms: Vec<(u32, u64)>,
 }
 
@@ -225,14 +224,14 @@ impl Judged {
     }
 }
 
-/// Terms of records that lie somewhere behind a damaged place and did not fit what stands before it: what is before it and
-/// of a later term was removed by what is missing there.
+/// For each gap, the term of a later record that did not fit the records before the gap. The gap must have contained a truncation of all
+/// earlier records with a higher term.
 pub(crate) type Learnt = BTreeMap<Position, u64>;
 
-/// Replays one segment and decides how it ends. `next` is the segment behind it, if there is one.
+/// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.
 ///
 /// # Errors
-/// Rot, a contradiction, or a segment that should follow and doesn't.
+/// When it finds corruption or a contradiction, or when the next editlog is missing.
 pub(crate) fn segment(
     image: &Image<'_>,
     next: Option<&Image<'_>>,
@@ -256,9 +255,10 @@ pub(crate) fn segment(
             gap: gap::behind(image, next.map(|n| n.header), walked, before, learnt),
         }
     };
-    // The log ends here; whatever lies behind is judged. A torn end is always cut, a clean one if it must be.
+    // Ends the log here and classifies the remaining bytes. A torn end is always cut off, and a clean end only if necessary.
     let ends = |walked: Walked, cut_if_clean| {
-        // A patch that leads to the end stands for what was lost: no record is ever written in the place of another one.
+        // A patch that reaches the end replaces lost records. The log then needs a new editlog, so that no record is written in the place
+        // of another.
         let patched = walked.patched_to == Some(walked.end.offset);
         let here = Position {
             segment: number,
@@ -291,14 +291,14 @@ pub(crate) fn segment(
     if here == next.header.previous_end && walked.end.link == next.header.previous_link {
         let named = walked.sealed.map(|s| (s.next_segment, s.next_generation));
         let wanted = Some((next.header.segment.into(), next.header.generation));
-        // A patch that leads right here stands for the seal too.
+        // A patch that ends exactly here replaces the seal too.
         let patched = walked.patched_to == Some(here.offset);
         if next.header.follows == Follows::Cut || named == wanted || patched {
             return Ok(Judged::new(walked, End::Continued));
         }
     }
-    // The seal isn't here. Either the crash came between the next segment's creation and the seal's sync: then
-    // nothing was ever written behind that segment's header. Or this is damage.
+    // The seal is missing. A crash may have come after the next editlog was created and before the seal was synced. That editlog then holds
+    // only its header. Anything else is corruption.
     let unused = next.header.follows == Follows::Seal
         && next_is_last
         && next.header.durable <= here

@@ -1,6 +1,6 @@
-//! Reading a whole data directory: what its segments and patches hold, and what of it is missing.
+//! Reads a whole data directory, and finds which records its editlogs and patches hold and which are missing.
 //!
-//! Promises to change nothing. Whether a missing range was torn or rotted is [`recover`]'s to decide.
+//! A scan changes nothing. [`recover`] decides whether a missing range was torn or corrupted.
 
 use super::found::{Found, find};
 use super::recover::{self, End, Judged, Learnt, Verdict};
@@ -22,49 +22,49 @@ use redoubt_types::NodeId;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What the files hold, nothing in them being changed.
+/// The result of reading a directory's files without changing them.
 pub(crate) struct Scan {
-    /// Where the log begins, if anything of it was trimmed.
+    /// Where the log begins, if it was ever trimmed.
     pub(crate) beginning: Option<Beginning>,
-    /// One of the two copies of that is damaged.
+    /// Whether one of the beginning's two copies is damaged.
     pub(crate) beginning_is_spoilt: bool,
     pub(crate) index: LogIndex,
-    /// Of the segments up to the last one that is used, and of the patches.
+    /// The generations of the patches, and of the editlogs up to the last used one.
     pub(crate) generations: BTreeMap<u32, u64>,
-    /// Ranges that were durable and can't be read, in the order of the log.
+    /// The ranges that were durable and can't be read, in log order.
     pub(crate) gaps: Vec<Gap>,
-    /// Segments whose header block is damaged, and has to be made again.
+    /// The editlogs whose header block is damaged and must be restored.
     pub(crate) spoilt: Vec<Found>,
     /// Merged files with a damaged table.
     pub(crate) spoilt_merged: Vec<merged::Found>,
-    /// Where the segments lie.
+    /// The locations of the editlogs.
     pub(crate) layout: Layout,
-    /// Names of files that nothing is read from.
+    /// The names of unused files.
     pub(crate) leftovers: Vec<String>,
-    /// A copy of the witness beside the log is damaged, or it is lost.
+    /// Whether the file `end` is lost or has a damaged slot.
     pub(crate) end_is_spoilt: bool,
-    /// The patches that are whole, oldest first.
+    /// The intact patches, oldest first.
     pub(crate) patches: Patches,
     /// The highest number of a patch.
     pub(crate) patch_number: u32,
-    /// The segment in which the log ends. One behind it was made for a seal that was never written.
+    /// The editlog in which the log ends. If a later one exists, it was created for a seal that was never written.
     pub(crate) last: Found,
-    /// Where in it.
+    /// The log's end within that editlog.
     pub(crate) end: Cursor,
-    /// Whether the log must go on in another segment, for what lies behind its end in this one.
+    /// Whether the log must continue in a new editlog, because of the bytes after its end in this one.
     pub(crate) cut: bool,
     pub(crate) torn_bytes: u64,
-    /// Length of the last segment's file.
+    /// The length of the last editlog's file.
     pub(crate) file_bytes: u32,
-    /// What the last segment does.
+    /// The changes that the last editlog makes to the log.
     pub(crate) log: SegmentLog,
 }
 
 impl Scan {
-    /// Reads all but the segments that a summary in `metadata` tells of. `progress` hears of each file's bytes.
+    /// Reads all editlogs except those with a valid summary in `metadata`. Calls `progress` with the size of each file.
     ///
-    /// A record behind a gap may be of an older term than what stands before the gap; then the removal of that was in it. Where
-    /// only a later file tells so, all is read again with what was learnt; each time a term gets lower, so this ends.
+    /// A record after a gap may have an older term than the records before the gap. The gap then contained their truncation. If only a
+    /// later file reveals this, the scan starts again with that knowledge. Each restart lowers a term, so the scan ends.
     pub(crate) fn of(
         env: &Env,
         dir: &Path,
@@ -114,11 +114,9 @@ impl Scan {
         let stale =
             stale.filter_map(|p| Some(file::path_of(dir, p.number).file_name()?.to_str()?.to_owned()));
         directory.leftovers.extend(stale);
-        // What is read here may never have reached the disk: a process that was killed between a write and its
-        // sync leaves it in the page cache. From here on it counts as durable, so it has to be. That can be
-        // the last segment, and the seal of the one before; every earlier seal was synced before a record was
-        // written behind it.
-        // So is a name: a segment or a patch may have been renamed and not yet be there for good.
+        // A process that was killed between a write and its sync leaves data only in the page cache. Everything read here counts as durable
+        // from now on, so sync it first. This affects the last editlog and the seal of the previous one. Every earlier seal was synced
+        // before a record followed it. It also affects names: the rename of an editlog or a patch may not be durable yet.
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
         for s in segments.iter().rev().take(2).filter(|s| !s.is_lost) {
             s.file(files)?
@@ -126,7 +124,8 @@ impl Scan {
                 .map_err(OpenError::io("sync", &s.lies.path))?;
         }
         let mut index = LogIndex {
-            // Whatever the first file begins with: what was before is not known, and that may have been removed again.
+            // Accept whichever record the first file begins with. The earlier log is unknown, and that record may have been truncated
+            // later.
             ids: LogIds {
                 end: segments.first().map_or(0, |s| s.header.next_index),
                 ..LogIds::default()
@@ -139,7 +138,7 @@ impl Scan {
             .map(|p| (p.number, p.file_generation))
             .collect();
         let mut gaps: Vec<Gap> = Vec::new();
-        // The next segment's bytes, where they were needed to judge the one before it.
+        // The next editlog's bytes, if they were already read to check the previous editlog.
         let mut ahead: Option<Vec<u8>> = None;
         for i in 0..segments.len() {
             let found = &segments[i];
@@ -172,8 +171,8 @@ impl Scan {
                 let next = next_image.as_ref();
                 match recover::segment(&image, next, next_is_last, &index, &patches, learnt) {
                     Ok(judged) => break judged,
-                    // Goes on behind it: there may be more, and what is whole is of use to others.
-                    // One that was told before and is met again can't be what is missing there.
+                    // Continue after the gap: there may be more gaps, and peers can use the intact records. If the same gap comes up again,
+                    // its description does not fit the log.
                     Err(Verdict::Rot { gap: Some(gap), .. }) if !gaps.iter().any(|g| g.from == gap.from) => {
                         patches.push(Patch::of_gap(&gap));
                         gaps.push(gap);
@@ -226,7 +225,7 @@ impl Scan {
             }
             if let Some(beginning) = &told.beginning
                 && !index.ids.trim(beginning.trimmed)
-                // Whether it would, once what is missing is there again, is seen then.
+                // With gaps, this check waits until they are repaired.
                 && gaps.is_empty()
             {
                 return Err(OpenError::Contradiction {
@@ -238,7 +237,7 @@ impl Scan {
                 }
                 .into());
             }
-            // Only what is committed is trimmed, and the records that said so may be among it.
+            // Only committed records are trimmed. The records that stated the commit may be trimmed too.
             let trimmed = told.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
             index.committed_end = index.committed_end.max(trimmed);
             return Ok(Scan {
@@ -273,10 +272,10 @@ impl Scan {
     }
 }
 
-/// Why a scan ended early.
+/// The reason why a scan ended early.
 struct Refused {
     error: OpenError,
-    /// The gap that explains it, and the term of a record behind it.
+    /// The gap that may explain the error, and the term of a record after it.
     misfit: Option<(Position, u64)>,
 }
 
@@ -287,7 +286,7 @@ impl From<OpenError> for Refused {
 }
 
 impl Refused {
-    /// A record of `term` does not fit behind the last of `gaps`: explained by it, unless that was learnt already.
+    /// Attributes a misfitting record of `term` to the last of `gaps`, unless an earlier scan has already tried that.
     fn because_of(error: OpenError, gaps: &[Gap], term: Option<u64>, learnt: &Learnt) -> Refused {
         let misfit = gaps.last().map(|gap| gap.from).zip(term);
         Refused {
@@ -297,14 +296,14 @@ impl Refused {
     }
 }
 
-/// Everything from `from` on was removed behind `gaps`.
+/// Notes that a truncation from `from` on follows `gaps`.
 fn removed(gaps: &mut [Gap], from: Option<u64>) {
     for gap in gaps {
         gap.removed_from = gap.removed_from.into_iter().chain(from).min();
     }
 }
 
-/// Behind `gaps`, records of these terms follow.
+/// Notes that records of these terms follow `gaps`.
 fn followed(gaps: &mut [Gap], terms: impl Iterator<Item = u64> + Clone) {
     for gap in gaps {
         gap.next_term = gap.next_term.or_else(|| terms.clone().next());
@@ -321,7 +320,7 @@ pub(crate) fn rotten(layout: &Layout, dir: &Path, gap: &Gap) -> OpenError {
     }
 }
 
-/// The summary of a sealed segment, if it is that of the file found.
+/// Returns the summary of a sealed editlog, if it matches the file on disk.
 fn trusted_summary(
     files: &dyn Files,
     found: &Found,
@@ -352,7 +351,7 @@ fn trusted_summary(
         .read_at(&mut seal, at.offset.into())
         .ok()?;
     let (seal, crc) = RecordHeader::decode(&seal, found.header.generation, at)?;
-    // Its places are read when somebody reads there.
+    // The places are loaded on demand, when a reader needs them.
     summary.log.places.fold(found.header.segment);
     (seal.kind == Kind::Seal && crc == summary.end.link).then_some(summary)
 }

@@ -1,7 +1,7 @@
 //! The file system of the named journals.
 //!
-//! Files that are open for reading pass through: their users close them soon. A journal keeps its writable files as long as it runs, so
-//! those get a handle that can close. A caller MUST NOT open a file for writing while another thread renames or removes it.
+//! Files opened for reading pass through, because their users close them soon. A journal keeps its writable files for as long as it runs,
+//! so those get a handle that can close and reopen. A caller MUST NOT open a file for writing while another thread renames or removes it.
 
 use super::handles::Handles;
 use crate::segment::mutex::lock;
@@ -21,7 +21,7 @@ pub(super) struct SharedFiles {
 
 struct Locks {
     dirs: Mutex<BTreeSet<PathBuf>>,
-    /// The lock on their parent, which keeps other processes out of all of them.
+    /// The lock on the parent directory, which keeps other processes out of all these directories.
     _parent: Box<dyn DirLock>,
 }
 
@@ -72,7 +72,7 @@ impl Files for SharedFiles {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let moved = self.handles.detach(from);
         self.handles.detach(to);
-        // A failed rename may have happened all the same. The handles stay detached then.
+        // A failed rename may still have taken effect, so the handles stay detached after an error.
         self.files.rename(from, to)?;
         self.handles.attach(moved, to);
         Ok(())

@@ -1,7 +1,7 @@
-//! When the queue is worked off, with [`Execution::Threads`](crate::segment::Execution::Threads).
+//! Schedules the processing of the queue under [`Execution::Threads`](crate::segment::Execution::Threads).
 //!
-//! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no alarm. Any other log gives
-//! its thread back at once, and the timer wakes it for its mark and its witness.
+//! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no timer. Any other log releases
+//! its thread at once. A timer then wakes it to write its mark and the file `end`.
 
 use super::{Core, Op};
 use crate::segment::mutex::lock;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// How old the witness beside the log may be. Writing it costs two syncs.
+/// The interval between updates of the file `end`. Each update costs two syncs.
 const TESTIFY_EVERY: Duration = Duration::from_secs(1);
 /// A record leaves the cache after between one and two of these periods.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
@@ -21,12 +21,12 @@ struct Driver {
     core: Arc<Core>,
     env: Env,
     last_operation: BootTime,
-    /// When the period until the next sweep began; `None` when there is no memory to give back.
+    /// When the wait for the next sweep began, or `None` if there is no memory to free.
     unswept_since: Option<BootTime>,
 }
 
 impl Core {
-    /// Has workers take the turns from now on, until the storage is closed or abandoned.
+    /// Lets workers process the queue from now on, until the storage is closed or abandoned.
     pub(crate) fn drive(self: &Arc<Self>, env: &Env) -> io::Result<()> {
         let mut driver = Some(Driver {
             core: self.clone(),
@@ -36,7 +36,7 @@ impl Core {
         });
         self.duties.write.assign(move || {
             let next = driver.as_mut()?.work();
-            // The core owns this duty. Without this, neither would ever be freed.
+            // The core owns this duty, and the driver holds the core. Break that cycle, or neither would be freed.
             if let Some(ended) = driver.take_if(|driver| driver.core.is_over()) {
                 ended.core.end();
                 return None;
@@ -47,7 +47,7 @@ impl Core {
         Ok(())
     }
 
-    /// Gives back the batch buffers, and the records that were cached before the last sweep. Returns whether records are left.
+    /// Frees the batch buffers, and the records that were cached before the last sweep. Returns whether any records remain.
     pub(crate) fn sweep(&self) -> bool {
         if let Some(io) = lock(&self.io).as_mut() {
             io.writer.shrink();
@@ -56,7 +56,7 @@ impl Core {
         lock(&self.shared).cache.sweep()
     }
 
-    /// Blocks background work for `how_long`. Returns `false`, and at once, when the storage ends.
+    /// Blocks background work for `how_long`. Returns `false` at once when the storage ends.
     pub(crate) fn pause(&self, how_long: Duration) -> bool {
         let goes_on = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
         let waited = self
@@ -84,11 +84,11 @@ impl Core {
 }
 
 impl Driver {
-    /// Does all that is due. Returns how soon more is due without a new operation.
+    /// Does all work that is due. Returns how soon more is due if no operation arrives.
     fn work(&mut self) -> Option<Duration> {
         let core = self.core.clone();
         while !core.has_ended() {
-            // A committed end may have waited in the queue, and must not put the mark off again.
+            // Do not count a committed end. It may have waited in the queue, and must not delay the mark again.
             if core.turn_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
                 self.last_operation = self.env.now();
                 self.unswept_since.get_or_insert(self.last_operation);

@@ -1,4 +1,4 @@
-//! One batch of operations: what each does on the disk, and when it is answered.
+//! Processes one batch of operations: performs each on disk, and decides when it completes.
 
 use super::{Core, Done, Io, Op};
 use crate::segment::files::end::END;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 type Answer = (Done, Result<(), Failure>);
 
-/// Does `ops` and makes them durable. Returns their answers, in order.
+/// Performs `ops` and makes them durable. Returns their callbacks and results, in order.
 pub(super) fn work_off(core: &Core, io: &mut Option<Io>, ops: Vec<Op>) -> Vec<Answer> {
     let mut turn = Turn {
         core,
@@ -29,13 +29,13 @@ pub(super) fn work_off(core: &Core, io: &mut Option<Io>, ops: Vec<Op>) -> Vec<An
     turn.answers
 }
 
-/// One batch being worked off.
+/// A batch in progress.
 struct Turn<'a> {
     core: &'a Core,
-    /// Wait for the next sync.
+    /// The callbacks that wait for the next sync.
     waiting: Vec<Done>,
     answers: Vec<Answer>,
-    /// Number of the last record staged.
+    /// The number of the last staged record.
     number: u64,
 }
 
@@ -43,7 +43,7 @@ impl Turn<'_> {
     fn op(&mut self, slot: &mut Option<Io>, op: Op) {
         let failed = self.core.failed.borrow().clone();
         let op = match op {
-            // Also after a failure: the process may go on, and the upkeep must end.
+            // Close even after a failure, because the process may continue and the background work must end.
             Op::Close(done) if slot.is_none() || failed.is_some() => return self.close(slot, done),
             op => op,
         };
@@ -99,7 +99,7 @@ impl Turn<'_> {
         }
     }
 
-    /// A slot file is written only after everything submitted before it is durable.
+    /// Saves a two-slot file, but only after all earlier operations are durable.
     fn slots(&mut self, io: &mut Io, done: Done, save: impl FnOnce(&mut Io) -> Result<(), Failure>) {
         self.settle(&mut io.writer);
         self.waiting.push(done);
@@ -112,10 +112,10 @@ impl Turn<'_> {
         }
     }
 
-    /// Has the log begin behind `trimmed`, in the last file that holds no later record than the one behind it as its first; in a new
-    /// one, when it holds no later record at all.
+    /// Makes the log begin after `trimmed`, in the file that holds the next record. If the log has no later record, it begins in a new
+    /// editlog.
     ///
-    /// The order matters: the beginning is durable before readers, and whoever removes files, are told (`every_call_may_fail…`).
+    /// The order matters: the beginning must be durable before readers see the trim and before files are removed (`every_call_may_fail…`).
     fn begin(&mut self, io: &mut Io, trimmed: LogId, state: Vec<u8>, done: Done) {
         self.settle(&mut io.writer);
         self.waiting.push(done);
@@ -141,7 +141,7 @@ impl Turn<'_> {
         loop {
             let mut begun = core.begin_in(anew, trimmed, &state);
             if matches!(&begun, Err(failure) if failure.is_for_want_of_room()) {
-                // Not under the lock: what frees room may need it.
+                // Wait without the directory's lock, because freeing space may need it.
                 match core.space.makes_way() {
                     Ok(true) => {
                         waited = true;
@@ -182,7 +182,7 @@ impl Turn<'_> {
                 && let Err(failure) = io.writer.mark().and_then(|()| io.writer.testify())
             {
                 match failure.is_for_want_of_room() {
-                    // All that was answered is durable. The next start only reads more for it.
+                    // Every acknowledged operation is durable. The next start only has to read more.
                     true => tracing::warn!(%failure, "the log's end is not noted"),
                     false => self.fail(failure),
                 }
@@ -197,7 +197,7 @@ impl Turn<'_> {
         self.answers.push((done, result));
     }
 
-    /// Makes the batch durable and answers all that waits for it.
+    /// Makes the batch durable and completes all operations that wait for it.
     fn settle(&mut self, writer: &mut Writer) {
         if self.core.failed.borrow().is_none() {
             match writer.flush() {

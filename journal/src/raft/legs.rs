@@ -1,16 +1,16 @@
-//! Replicates a named journal over whichever connection suits its traffic.
+//! Replicates a named journal over the connection that suits its traffic.
 //!
-//! A connection for each journal would make open files grow with their number. One connection for all would let a journal that
-//! catches up, or whose follower's disk hangs, fill the window that the others need. So openraft's one long stream travels as a series
-//! of calls, called *legs*:
+//! With a connection per journal, the number of open files would grow with the journals. With one connection for all, a journal that
+//! catches up, or whose follower's disk hangs, could fill the window that the others need. So openraft's one long stream is sent as a
+//! series of calls, named *legs*:
 //!
 //! ```text
 //! idle       renewals only          writes                    idle
 //! (no call)  [shared][shared][sha][dedicated............]     (no call)
 //! ```
 //!
-//! A leg on the shared connection ends before it has carried more than [`LIGHT_BYTES`]. A leg begins only once the previous one is
-//! answered in full, so requests and answers keep their order.
+//! A leg on the shared connection ends before it has carried more than [`LIGHT_BYTES`]. A leg begins only once the previous leg has all its
+//! responses, so requests and responses keep their order.
 
 use super::frames::Messages;
 use super::peers::Peers;
@@ -26,12 +26,12 @@ use tonic::Status;
 
 /// Traffic is light if a [`PERIOD`] has no more bytes than this.
 const LIGHT_BYTES: usize = 32 * 1024;
-/// Also the time without a request after which a leg ends.
+/// The period over which traffic is measured. A leg also ends after this long without a request.
 const PERIOD: Duration = Duration::from_secs(3);
-/// The time without an answer after which a leg is given up.
+/// The time without a response after which a leg is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-// The shared connection has room for beats and votes even if every journal's leg is stuck.
+// The shared connection has space for group heartbeats and votes even if every journal's leg is stuck.
 const _: () = assert!(JOURNALS_MAX * LIGHT_BYTES < GRPC_CONNECTION_WINDOW_BYTES as usize);
 
 /// Decides where a leg ends, and what kind comes next. Pure.
@@ -72,12 +72,13 @@ struct Legs<A> {
     env: Env,
     peers: Peers,
     address: A,
-    /// Sent by the present leg when it ends. Dropped when there are no more requests.
+    /// The current leg sends the remainder when it ends. It drops the sender when there are no more requests.
     remainder: oneshot::Receiver<Remainder>,
     answers: Option<Messages<RaftAppendResponse>>,
 }
 
-/// Sends `requests` to the peer that is at `address` by then, and yields its answers. An error is the last item.
+/// Sends `requests` to the peer, and yields its responses. Each leg asks `address` for the peer's current address. An error is the last
+/// item.
 pub(super) fn in_legs(
     env: Env,
     peers: Peers,
@@ -196,7 +197,7 @@ impl Leg {
 mod tests {
     use super::*;
 
-    /// How a leg ends that gets a request of `bytes` ten times a second, and how many it has carried by then.
+    /// Feeds a leg a request of `bytes` ten times a second. Returns how the leg ends, and how many requests it has carried.
     fn end(is_dedicated: bool, bytes: usize) -> Option<(Next, u64)> {
         let mut meter = Meter {
             is_dedicated,

@@ -1,5 +1,5 @@
-//! openraft's log storage over the segments. The vote, the log and their order are the I/O thread's; openraft
-//! sees completions.
+//! Implements openraft's log storage on the editlogs. The storage worker writes the vote and the log in order, and openraft sees only the
+//! completions.
 
 use super::machine::Machine;
 use super::types::{
@@ -46,11 +46,11 @@ impl LogStore {
         records.into_iter().map(entry_from_disk).collect()
     }
 
-    /// Waits until the I/O thread has done what `submit` gave it.
+    /// Waits until the storage has completed the operation that `submit` starts.
     async fn completed(submit: impl FnOnce(crate::segment::Done)) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         submit(Box::new(move |result| {
-            // A receiver that is gone was dropped with the whole node.
+            // The receiver is gone only if the whole node was dropped.
             let _ = tx.send(result);
         }));
         rx.await
@@ -80,13 +80,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         if start >= end {
             return Ok(Vec::new());
         }
-        // What openraft asks for here it takes for the whole range. A damaged record must not cut it short: a
-        // state machine that went on behind the gap would decide otherwise than its peers.
+        // openraft assumes that the result covers the whole range, so a damaged record must not shorten it. A state machine that continued
+        // after the gap would diverge from its peers.
         let end = end.min(self.storage.last_log_id().map_or(0, |id| id.index + 1));
         let entries = self.read(start, end, u64::MAX).await?;
         let read_end = start + entries.len() as u64;
         if read_end < end {
-            // Asked for alone, the record that ended the read says what is wrong with it.
+            // Read the offending record alone to get its error.
             self.read(read_end, read_end + 1, u64::MAX).await?;
             return Err(io::Error::other(format!(
                 "the log was read up to {read_end} only, not {end}"
@@ -134,7 +134,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // The mark may be older than what was committed, never newer (H8): what it misses is learnt from a leader.
+        // The stored commit may be older than the real one, but never newer (H8). The node learns the rest from a leader.
         Ok(self.committed)
     }
 
@@ -155,7 +155,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        // Only what a snapshot covers is purged, and one is built only of what a base covers (`trim.rs`).
+        // openraft purges only entries that a snapshot covers, and a snapshot is built only for entries that a base covers (`trim.rs`).
         self.machine.trim(log_id).await
     }
 }

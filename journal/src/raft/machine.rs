@@ -1,4 +1,4 @@
-//! The state machine under openraft: admission in log order, the offset index, and the leader's lease clock.
+//! The state machine that openraft drives: admission, the offset index, and the leader's lease clock.
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
@@ -15,12 +15,12 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
-/// What the log has made of the journal so far on this node.
+/// The journal's state after the entries that this node has applied.
 #[derive(Debug)]
 pub struct JournalState {
     /// Position, writer, session, lineage.
     pub admission: Admission,
-    /// Where the newest bytes lie: all since the checkpoint before the last. What is older, [`super::pages`] knows.
+    /// The index of all entries since the second-last checkpoint. [`super::pages`] covers older entries.
     pub index: EntryIndex,
     /// When renewals were applied.
     pub lease: LeaseKeeper,
@@ -29,16 +29,16 @@ pub struct JournalState {
     pub(super) applied: Option<LogId>,
     pub(super) membership: StoredMembership,
     every: CheckpointEvery,
-    /// What was applied since the last checkpoint.
+    /// The entries and bytes applied since the last checkpoint.
     since: CheckpointEvery,
-    /// The place behind the last checkpoint, and the tail there.
+    /// The log index after the last checkpoint, and the tail there.
     checkpointed: (u64, Offset),
-    /// What was trimmed ends here.
+    /// The end of the trimmed part of the stream.
     pub(super) beginning: Offset,
 }
 
 impl JournalState {
-    /// The state at a checkpoint, or before the first entry.
+    /// Returns the state at `checkpoint`, or before the first entry if there is none.
     pub(super) fn from(checkpoint: Option<Checkpoint>, every: CheckpointEvery, env: &Env) -> Self {
         let beginning = JournalState {
             admission: Admission::new(),
@@ -66,7 +66,7 @@ impl JournalState {
             checkpointed: (next, tail),
             ..beginning
         };
-        // As if the entry were applied now: whoever counts the lease from here counts it too long, never too short (H14).
+        // Treat the entry as applied now. The lease then counts as too long, and never as too short (H14).
         let term = checkpoint.applied.leader_id.term;
         state
             .lease
@@ -79,13 +79,13 @@ impl JournalState {
         self.beginning.max(self.admission.begins().0)
     }
 
-    /// The place of the entry that comes next.
+    /// The log index of the next entry.
     pub(super) fn next(&self) -> u64 {
         self.applied.map_or(0, |id| id.index + 1)
     }
 
     pub(super) fn apply(&mut self, entry: &Entry, env: &Env) -> io::Result<Verdict> {
-        // A gap would make this node's journal another one than its peers', for ever: better no node than that.
+        // A gap would make this node's journal differ from its peers' for ever. It is better to stop the node.
         let (index, next) = (entry.log_id.index, self.next());
         if index != next {
             return Err(io::Error::other(format!(
@@ -124,7 +124,7 @@ impl JournalState {
         }
     }
 
-    /// What is to be applied before the next checkpoint is due; 1 and 1 at least.
+    /// Returns the entries and bytes left until the next checkpoint is due. Both are at least 1.
     pub(super) fn until_checkpoint(&self) -> CheckpointEvery {
         CheckpointEvery {
             entries: self.every.entries.saturating_sub(self.since.entries).max(1),
@@ -132,8 +132,8 @@ impl JournalState {
         }
     }
 
-    /// A checkpoint of the state as it is now, if enough was applied since the last one. Inside a group there is none: its
-    /// fragments would be cut off from it (H3).
+    /// Returns a checkpoint of the current state if one is due. None is made inside a transaction, since it would lose that transaction's
+    /// earlier fragments (H3).
     pub(super) fn checkpoint(&mut self) -> Option<Checkpoint> {
         if self.since.entries < self.every.entries && self.since.bytes < self.every.bytes {
             return None;
@@ -176,18 +176,18 @@ impl JournalState {
     }
 }
 
-/// What tails wait for.
+/// The values whose changes wake a tail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The journal's tail on this node.
     pub tail: Offset,
-    /// How many replids the lineage has.
+    /// The number of replids in the lineage.
     pub replids: usize,
-    /// Index of the last applied entry, exclusive end.
+    /// The log index after the last applied entry.
     pub(super) applied_end: u64,
 }
 
-/// What those who watch the writer wait for.
+/// The values whose changes wake the watchers of the writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriterSummary {
     epoch: Option<Epoch>,
@@ -196,7 +196,7 @@ pub struct WriterSummary {
 }
 
 impl WriterSummary {
-    /// As of `state`.
+    /// Returns the summary of `state`.
     pub fn of(state: &JournalState) -> Self {
         let writer = state.admission.writer();
         WriterSummary {
@@ -207,7 +207,7 @@ impl WriterSummary {
     }
 }
 
-/// The state, shared by the machine, which writes, and the servers, which read.
+/// The journal's state, shared between the state machine, which writes it, and the servers, which read it.
 #[derive(Clone)]
 pub(super) struct Machine {
     state: Arc<Mutex<JournalState>>,
@@ -215,13 +215,13 @@ pub(super) struct Machine {
     pub(super) writer: watch::Sender<WriterSummary>,
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     snapshots: Arc<Mutex<Snapshots>>,
-    /// Keeps the checkpoints.
+    /// Stores the checkpoints.
     storage: Storage,
     env: Env,
 }
 
 impl Machine {
-    /// Goes on from `state`; the log begins behind `beginning`.
+    /// Returns a machine that continues from `state`. The log begins after `beginning`.
     pub(super) fn new(
         env: Env,
         storage: Storage,
@@ -248,7 +248,7 @@ impl Machine {
         machine
     }
 
-    /// The state. Never held across an await.
+    /// Locks the state. Never hold the guard across an await.
     pub(super) fn state(&self) -> MutexGuard<'_, JournalState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -326,7 +326,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         _meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: Arc<Checkpoint>,
     ) -> Result<(), io::Error> {
-        // Durable before the state is another one: what is answered from then on must be there after a crash.
+        // Make the snapshot durable before replacing the state. Any response based on the new state must still hold after a crash.
         begin_behind(&self.storage, &snapshot).await?;
         let every = self.state().every;
         let mut state = JournalState::from(Some(Checkpoint::clone(&snapshot)), every, &self.env);
@@ -348,14 +348,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// What the log begins behind: the state that it had made up to there. It is small, and all that a node needs which lacks that part of
-/// the log, besides the base that everything since then is about, which it gets by itself.
+/// The states that serve as Raft snapshots. A snapshot is the state at the log's beginning, and is small. A node that lacks the trimmed
+/// entries needs only this state and the base, which it fetches separately.
 #[derive(Debug, Default)]
 struct Snapshots {
     begins: Option<Arc<Checkpoint>>,
-    /// That, or what was built since and what it begins behind soon.
+    /// The same as `begins`, or a newer snapshot at which the log will soon begin.
     current: Option<Arc<Checkpoint>>,
-    /// What is built next.
+    /// The state that the next snapshot will hold.
     next: Option<Arc<Checkpoint>>,
 }
 
@@ -384,20 +384,20 @@ impl Machine {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the log begins behind.
+    /// The state at the log's beginning, if the log was trimmed.
     pub(super) fn beginning(&self) -> Option<Arc<Checkpoint>> {
         self.snapshots().begins.clone()
     }
 
-    /// The next snapshot that is built is this one: the log is to begin behind it.
+    /// Makes `checkpoint` the next snapshot, so that the log can be trimmed up to it.
     pub(super) fn prepare(&self, checkpoint: Checkpoint) {
         self.snapshots().next = Some(Arc::new(checkpoint));
     }
 
-    /// Has the log begin behind `upto`, of which a snapshot was built.
+    /// Trims the log up to and including `upto`, for which a snapshot must have been built.
     ///
     /// # Errors
-    /// When there is none of it, or it can't be made durable.
+    /// When there is no such snapshot, or it can't be made durable.
     pub(super) async fn trim(&self, upto: LogId) -> io::Result<()> {
         if self.storage.trimmed().is_some_and(|id| id.index >= upto.index) {
             return Ok(());
@@ -415,7 +415,7 @@ impl Machine {
     }
 }
 
-/// Builds what was prepared; else what there was is built again.
+/// A builder that returns the prepared snapshot, or the current one if none is prepared.
 pub(super) struct Builder(Machine);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {

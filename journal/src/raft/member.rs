@@ -1,18 +1,18 @@
-//! Members that come, go and move: one change at a time, by joint consensus.
+//! Adds, removes and moves members, one change at a time, by joint consensus.
 //!
-//! Promises, in the words of the hazards:
+//! It guarantees:
 //!
-//! - **A node votes for nobody before it is a voter** (H6). One that joins knows its cluster and nothing of its members; it learns until the
-//!   leader has it in the log as a voter.
-//! - **No change leaves the journal without a majority that holds its base** (H19): what the base covers may be trimmed, and who lacks it
-//!   needs it from somebody.
-//! - **No change costs the quorum.** The voters that are to be must answer, more than half of them, before the first half of the change is
-//!   written: afterwards both the old and the new majority are needed, also to undo it.
-//! - **No acknowledged write is lost.** Old and new voters both carry every entry between the two halves of a change; openraft writes no
-//!   second change before the first is committed, and this node none before an entry of its own term is applied. `model.rs` walks through all
-//!   interleavings of that for a few nodes, with crashes of leaders between any two steps.
+//! - **A node votes for nobody before it is a voter** (H6). A joining node knows its cluster but no members. It is a learner until the
+//!   leader's log lists it as a voter.
+//! - **A majority always holds the journal's base** (H19). The log before the base may be trimmed, so a node that lacks the base must be
+//!   able to fetch it.
+//! - **No change costs the quorum.** A majority of the future voters must respond before the first half of the change is written. After
+//!   that, both the old and the new majority are needed, even to undo the change.
+//! - **No acknowledged write is lost.** Between the two halves of a change, every entry needs a majority of both the old and the new
+//!   voters. openraft writes no second change before the first is committed, and this node writes none before it has applied an entry of
+//!   its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes between any two steps.
 //!
-//! Asked again and again by whoever changes, one step at a time (`plan.rs`).
+//! The caller repeats its request, and each call takes one step (`plan.rs`).
 
 mod plan;
 
@@ -35,39 +35,39 @@ use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How far the log of a learner may be behind its leader's when it is made a voter: what a busy leader writes in a moment. Until it has
-/// that too, the others are the majority.
+/// The number of entries by which a learner may lag when it becomes a voter. A busy leader writes that many in a moment. Until the new
+/// voter catches up, the others form the majority.
 const LEVEL_WITHIN: u64 = 1000;
 
-/// How far a change is.
+/// The progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changing {
-    /// It goes on; how far it is, for people.
+    /// The change is under way. The text describes its progress.
     GoesOn(String),
-    /// The members are as they were to be.
+    /// The change is complete.
     Done,
 }
 
-/// How a member is, as the leader sees it.
+/// A member's status, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Who it is.
+    /// Its node id.
     pub node: NodeId,
-    /// Its name, and where it is reached.
+    /// Its name and address.
     pub peer: Peer,
     /// Whether it has a vote.
     pub votes: bool,
-    /// Entries of the log that it lacks; `None` if that is not known.
+    /// The number of log entries that it lacks, if known.
     pub lacks: Option<u64>,
-    /// How long ago it last answered; `None`: not since this node was started.
+    /// The time since its last response, or `None` if it has not responded since this node started.
     pub heard: Option<Duration>,
 }
 
 impl Node {
-    /// Makes this empty node one that waits to be taken into `cluster`. Repeating it is the success it was.
+    /// Makes this empty node wait to be added to `cluster`. A repeated call succeeds too.
     ///
     /// # Errors
-    /// A sentence for people, when it belongs to another cluster or was not who is meant.
+    /// When the node belongs to another cluster, or is not the node `meant`.
     pub async fn join(&self, cluster: ClusterId, replid: ReplId, meant: NodeId) -> Result<(), String> {
         let me = self.identity().node;
         if meant != me {
@@ -84,7 +84,7 @@ impl Node {
         self.adopt(seed).await
     }
 
-    /// The voters and where they are by now, unless a change of voters is under way.
+    /// Returns the voters with their current addresses, or `None` while the voters are changing.
     pub(crate) fn settled_voters(&self) -> Option<Vec<SeedMember>> {
         let metrics = self.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
@@ -110,7 +110,7 @@ impl Node {
         membership.voter_ids().map(voter).collect()
     }
 
-    /// What this copy knows of its Raft group. The other fields are left empty.
+    /// Returns this copy's view of its Raft group. The other fields are left empty.
     pub(crate) fn group(&self) -> v1::JournalCopy {
         let node_id = self.identity().node.get();
         let mut copy = v1::JournalCopy {
@@ -148,7 +148,7 @@ impl Node {
         voters: Vec<SeedMember>,
     ) -> Result<Changing, String> {
         self.meant_for_us(envelope)?;
-        // Only a first voter proposes the first entry.
+        // Only one of the initial voters can propose the genesis, so wait for it.
         if self.state().admission.lineage().is_none() {
             return Err("the journal has not begun".to_owned());
         }
@@ -157,7 +157,7 @@ impl Node {
             .map_err(|e| e.to_string())?
     }
 
-    /// How every member is, if this node leads.
+    /// Returns the status of every member. The list is empty unless this node leads.
     pub fn standings(&self) -> Vec<Standing> {
         let Ok(raft) = self.raft() else { return Vec::new() };
         let me = self.identity().node.get();
@@ -197,10 +197,10 @@ impl Node {
         members.into_iter().map(standing).collect()
     }
 
-    /// Goes on with a change of members.
+    /// Takes the next step of a membership change.
     ///
     /// # Errors
-    /// `Ok(Err(_))` says why that can't be done; `Err(_)` when this node can't decide about it.
+    /// `Ok(Err(_))` says why the change is impossible. `Err(_)` means that this node can't decide now.
     pub async fn change_members(&self, change: &Change) -> Result<Result<Changing, String>, ProposeError> {
         let (raft, _) = self.leading()?;
         let seen: StoredMembership = raft.metrics().borrow_watched().membership_config.as_ref().clone();
@@ -245,7 +245,7 @@ impl Node {
         Ok(Ok(Changing::GoesOn(told)))
     }
 
-    /// Makes `voters` the voters, `new` one among them, if it costs neither the quorum nor the base.
+    /// Makes `voters` the voters, unless that would cost the quorum or the base. `new` is the voter that is added, if any.
     async fn have_vote(
         &self,
         raft: &Raft,
@@ -281,7 +281,7 @@ impl Node {
                 "{answer} of the {of} voters that there would be answer, and no majority: {}",
                 why_silent(&silent)
             );
-            // Who comes may be on its way back; who goes would take the quorum with it.
+            // An addition can wait for the silent nodes to return. A removal is refused, since it would cost the quorum.
             return match new {
                 Some(_) => goes_on(text),
                 None => Ok(Err(format!("it would cost the quorum: {text}"))),
@@ -291,7 +291,7 @@ impl Node {
             return goes_on(why);
         }
         if !voters.contains(&me) {
-            // A leader that took itself out would have to lead those that it is not one of.
+            // Hand over first. A leader that removed itself would have to lead a group that it doesn't belong to.
             let Some(to) = self.most_advanced_follower(|id| voters.contains(&id)) else {
                 return goes_on("this node leads, and nobody else can yet".to_owned());
             };
@@ -305,7 +305,7 @@ impl Node {
         goes_on(format!("the voters are {names}"))
     }
 
-    /// Those of `voters` that do not answer, and why.
+    /// Returns the `voters` that do not respond, each with the reason.
     async fn silent_among(&self, voters: &BTreeSet<u64>) -> BTreeMap<u64, String> {
         let me = self.identity().node;
         let members = self.members().into_iter();
@@ -321,10 +321,10 @@ impl Node {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Whether `new`, and a majority of `voters` with it, vouches for the journal's base.
+    /// Checks that `new` and a majority of `voters` vouch for the journal's base.
     ///
     /// # Errors
-    /// A sentence: who does not.
+    /// When they don't. The message names the nodes that failed to vouch.
     async fn hold_base(&self, new: Option<u64>, voters: &BTreeSet<u64>) -> Result<(), String> {
         let Some(base) = self.state().admission.base().cloned() else {
             return Ok(());

@@ -1,8 +1,8 @@
-//! Consensus: openraft over the segments, and the journal's state machine over openraft.
+//! Runs consensus. It connects openraft to the editlogs below and to the journal's state machine above.
 //!
-//! Decides nothing by itself: what is agreed on is openraft's, what is admitted is [`crate::append`]'s, what
-//! is on disk is [`crate::segment`]'s. It promises that an answer to a proposal was applied on this node, and that a
-//! confirmed position was confirmed by a quorum. Raft's terms and indexes end here.
+//! openraft decides the log, [`crate::append`] decides admission, and [`crate::segment`] owns the disk. This module guarantees that a
+//! proposal is applied on this node before its result is returned, and that a quorum has confirmed every confirmed position. Raft's terms
+//! and indexes do not leave it.
 
 mod addresses;
 mod aside;

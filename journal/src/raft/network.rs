@@ -1,4 +1,4 @@
-//! Raft's calls to peers. Every request names the cluster and both incarnations (H6).
+//! Makes Raft's calls to peers. Every request names the cluster and both node ids (H6).
 
 use super::addresses::Addresses;
 use super::checkpoint::Checkpoint;
@@ -41,7 +41,7 @@ pub(super) struct Network {
     pub(super) me: NodeId,
     pub(super) conditions: Conditions,
     pub(super) addresses: Addresses,
-    /// A random number of this process.
+    /// A random number that identifies this process.
     pub(super) life: u64,
     pub(super) peers: Peers,
     /// Named journals share their connections (`legs.rs`).
@@ -53,16 +53,16 @@ pub(super) struct Network {
 pub(super) struct Connection {
     env: Env,
     envelope: v1::RaftEnvelope,
-    /// Where the peer was when openraft made this, which it goes on using when the peer has moved.
+    /// The peer's address when openraft created this connection. openraft keeps the connection even after the peer has moved.
     address: String,
     addresses: Addresses,
     peers: Peers,
     is_named: bool,
-    /// The connection of the journal `default`, and where it leads.
+    /// The dedicated connection of the journal `default`, and its address.
     dedicated: Option<(String, RaftClient<Channel>)>,
     me: u64,
     target: u64,
-    /// Attempts to stream in a row that brought no answer.
+    /// The number of consecutive attempts to stream that got no response.
     failures: Arc<AtomicU32>,
     /// Whether it waits after failed attempts.
     pauses: bool,
@@ -71,17 +71,17 @@ pub(super) struct Connection {
     progress: watch::Receiver<Progress>,
 }
 
-/// Pause after a first failed attempt; it doubles. openraft by itself tries an unreachable peer again
-/// without any.
+/// The pause after a first failed attempt. It doubles with each further failure. openraft alone would retry an unreachable peer without a
+/// pause.
 const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Longest pause between attempts: what a node that comes back waits for at most.
+/// The longest pause between attempts, and so the longest wait for a node that comes back.
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// Pause of openraft before another stream, beside that.
+/// openraft's own backoff before another stream, in addition to that pause.
 const AGAIN: Duration = Duration::from_millis(10);
-/// What that pause grows to for a named journal. The first echo of a peer that is back ends it.
+/// The maximum of that backoff for a named journal. It ends as soon as the peer responds to a group heartbeat.
 const AGAIN_NAMED_MAX: Duration = Duration::from_secs(2);
 
-/// How long a peer may take to take a state.
+/// How long a peer may take to install a snapshot.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -107,7 +107,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Connection {
-        // A heartbeat has its own pace, and little time: a pause would use up all of it, for the rest of the term.
+        // Heartbeats have their own interval and a short deadline. A pause would use up that deadline on every attempt, for the rest of the
+        // term.
         Connection {
             pauses: false,
             ..self.new_client(target, node).await
@@ -123,10 +124,10 @@ pub(super) fn envelope(cluster: ClusterId, from: NodeId, to: u64) -> v1::RaftEnv
     }
 }
 
-/// Whether a peer's request was meant for the node `me` of `cluster`: for this incarnation of it (H6).
+/// Checks that a peer's request names `cluster` and the node id `me` (H6).
 ///
 /// # Errors
-/// A sentence for the peer's log.
+/// When it doesn't. The message is for the peer's log.
 pub(super) fn meant_for(
     envelope: Option<&v1::RaftEnvelope>,
     cluster: &str,
@@ -151,7 +152,7 @@ pub(super) fn meant_for(
     Ok(())
 }
 
-/// What a status says, for people. tonic says no more than "transport error"; the cause is at the end of the chain.
+/// Describes a status with its root cause. tonic's own message is only "transport error".
 pub(crate) fn said(status: &tonic::Status) -> String {
     let mut text = status.message().to_owned();
     let mut cause = status.source();
@@ -253,9 +254,8 @@ impl Connection {
         }
     }
 
-    /// Before another attempt to stream: waits, the longer the more of them failed, and leaves the old connection
-    /// behind. What was sent on streams that were given up still counts against a connection's window; a
-    /// follower that came back could be kept out by that for ever.
+    /// Prepares another attempt to stream: waits longer after each failure, and drops the old connection. Data that was sent on abandoned
+    /// streams still counts against a connection's window, which could lock out a returning follower for ever.
     async fn after_failures(&mut self) {
         let failures = self.failures.load(Ordering::Relaxed);
         if failures > 0 {
@@ -269,7 +269,7 @@ impl Connection {
         }
     }
 
-    /// The peer, where it is by now.
+    /// Returns a client for the peer's current address.
     fn client(&mut self) -> RaftClient<Channel> {
         let address = self.addresses.book().of(self.target, &self.address);
         if self.is_named {
@@ -324,7 +324,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let answer = answer.await?;
         let condition = Condition::from_wire(answer.condition);
         let answer = append_from_wire(answer)?;
-        // Who refuses may be another node than the one that is meant.
+        // Record the condition only after a valid response. A refusal may come from a different node.
         self.conditions
             .board()
             .note(self.target, condition, self.env.now());
@@ -347,7 +347,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     {
         Box::pin(async move {
             self.after_failures().await;
-            // Until the first answer, this attempt counts as failed.
+            // This attempt counts as failed until the first response.
             let failures = Arc::clone(&self.failures);
             failures.fetch_add(1, Ordering::Relaxed);
             let (envelope, life) = (self.envelope.clone(), self.life);
@@ -426,7 +426,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             vote: Some(vote_to_wire(&vote)),
             state: snapshot.snapshot.encode().into(),
         };
-        // A state of kilobytes; but a node that takes it writes it to its disk, which may be slow.
+        // The snapshot has only kilobytes, but the peer writes it to a disk that may be slow.
         let mut client = self.client();
         let call = client.install_snapshot(request);
         let answer = self.env.timeout(SNAPSHOT_DEADLINE, call).await;

@@ -36,15 +36,14 @@ use tokio::sync::{oneshot, watch};
 
 pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
 
-/// How often a node looks whether the journal's first entry is still to be proposed.
+/// How often a node checks whether the journal's genesis must still be proposed.
 const GENESIS_EVERY: Duration = Duration::from_millis(100);
 
-/// Why a node ends whose Raft was begun and not finished.
+/// The message of a node whose Raft start was interrupted.
 const START_CUT: &str = "its start was cut short; started again, this node goes on from its disk";
 
-/// Goes when Raft's start is cut short, by an error or because nobody waits for it any more. The node has to end then:
-/// what was cut may have voted, and a second start in this process would begin with the vote that was there
-/// before it, and could give another one in the same term (H5).
+/// A guard that is dropped if Raft's start fails or is cancelled. The node must then end, because the interrupted Raft may have voted. A
+/// second start in this process would load the earlier vote, and could vote again in the same term (H5).
 struct Unfinished<'a>(&'a watch::Sender<bool>);
 
 impl Drop for Unfinished<'_> {
@@ -61,18 +60,18 @@ pub struct Node {
     /// `None` for the journal `default`.
     pub(super) named: Option<Named>,
     pub(super) pulse: Mutex<Pulse>,
-    /// Whether the tasks of the upkeep may rest.
+    /// Whether the upkeep tasks may sleep.
     pub(super) quiet: watch::Sender<bool>,
     pub(super) usage: Mutex<Usage>,
     pub(super) disk_needs: DiskNeeds,
     pub(super) storage: Storage,
-    /// What followers told of their disks, while this node leads.
+    /// The disk conditions that followers have reported to this node as leader.
     pub(super) conditions: Conditions,
-    /// Where the members are by now.
+    /// The members' current addresses.
     pub(super) addresses: Addresses,
-    /// A random number of this life of the node.
+    /// A random number that identifies this run of the node.
     pub(super) life: u64,
-    /// Why this process may not go on to act for the node.
+    /// The reason why this process must stop acting as the node.
     ends: watch::Sender<Option<String>>,
     recovered: Recovered,
     identity: Mutex<Identity>,
@@ -84,7 +83,7 @@ pub struct Node {
     turns: Mutex<Turns>,
     raft: watch::Sender<Option<Raft>>,
     bootstrapping: tokio::sync::Mutex<()>,
-    /// Raft's start was begun and not finished: see [`Unfinished`].
+    /// Whether Raft's start was interrupted: see [`Unfinished`].
     start_cut: watch::Sender<bool>,
     genesis: Mutex<Option<Task<()>>>,
     stewards: Mutex<Vec<Task<()>>>,
@@ -166,7 +165,7 @@ impl Node {
         Ok(node)
     }
 
-    /// What the node is told at start.
+    /// The node's configuration.
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }
@@ -180,7 +179,7 @@ impl Node {
         self.named.as_ref().map_or(DEFAULT_NUMBER, |named| named.number)
     }
 
-    /// Tells of every change of the catalog on this node.
+    /// Subscribes to the changes of this node's catalog.
     pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
         self.machine.catalog.subscribe()
     }
@@ -190,7 +189,7 @@ impl Node {
         &self.env
     }
 
-    /// The leader's book of folds.
+    /// The leader's schedule of compactions.
     pub fn turns(&self) -> MutexGuard<'_, Turns> {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -200,22 +199,22 @@ impl Node {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The journal's state on this node. Never held across an await.
+    /// Locks the journal's state on this node. Never hold the guard across an await.
     pub fn state(&self) -> MutexGuard<'_, JournalState> {
         self.machine.state()
     }
 
-    /// Tells of every change of the tail or the lineage on this node.
+    /// Subscribes to the changes of the tail and the lineage on this node.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.machine.progress()
     }
 
-    /// Tells of every change of the writer or its session. Appends and renewals are none.
+    /// Subscribes to the changes of the writer and its session. Appends and renewals don't count as changes.
     pub fn writer_changes(&self) -> watch::Receiver<super::WriterSummary> {
         self.machine.writer.subscribe()
     }
 
-    /// Log records from `start` to before `end`, as many as fit into `max_bytes`, at least one.
+    /// Reads log records of `start..end`: as many as fit in `max_bytes`, but at least one.
     ///
     /// # Errors
     /// When a record is damaged on this node's disk, or can't be read.
@@ -223,11 +222,11 @@ impl Node {
         self.storage.read(start, end, max_bytes).await
     }
 
-    /// The admitted entries of whole groups as `seek` wants them, `most` at the most; none when the journal has none there
+    /// Returns up to `most` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
     /// yet.
     ///
     /// # Errors
-    /// As for [`Node::records`].
+    /// When the index must be rebuilt from records that can't be read.
     pub async fn index(&self, seek: Seek, most: usize) -> Result<Vec<IndexEntry>, ReadError> {
         self.pages.read(&self.machine, seek, most).await
     }
@@ -237,9 +236,9 @@ impl Node {
         self.storage.last_log_id()
     }
 
-    /// Records from `first` to before `end`, for a peer that lacks them.
+    /// Returns records of `first..end` for a peer that lacks them.
     pub(super) async fn fetch(&self, first: u64, end: u64) -> Result<v1::RaftFetchResponse, String> {
-        // Before the read: what is committed by then is so for what is read.
+        // Get the commit before the records, so that the records below it are certainly the committed ones.
         let committed_end = self.progress().borrow().applied_end;
         let before = first.checked_sub(1).and_then(|i| self.storage.log_id_at(i));
         let records = self.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
@@ -247,12 +246,12 @@ impl Node {
         fetched(records.map_err(|e| e.to_string())?, before, last, committed_end)
     }
 
-    /// What went wrong on the disk since the node was opened.
+    /// The counts of disk faults since the node was opened.
     pub fn tally(&self) -> DiskTally {
         self.storage.tally()
     }
 
-    /// Bytes of the log's files.
+    /// Returns the total size of the log's files.
     ///
     /// # Errors
     /// When they can't be listed.
@@ -260,7 +259,7 @@ impl Node {
         self.storage.bytes()
     }
 
-    /// Reads all files again, as of [`Storage::check`].
+    /// Rereads and verifies all files, by [`Storage::check`].
     pub fn check(&self, pace: &mut dyn FnMut(u64) -> bool) -> Checked {
         self.storage.check(pace)
     }
@@ -270,13 +269,12 @@ impl Node {
         self.storage.rot()
     }
 
-    /// Whether nothing is wrong with the disk but that something on it rotted: then the node need not end for good, since
-    /// a repair mends that.
+    /// Whether corruption is the disk's only fault. A repair can fix that, so the node need not end for good.
     pub fn can_be_repaired(&self) -> bool {
         self.storage.rot().borrow().is_some() && self.storage.failed().borrow().is_none()
     }
 
-    /// Waits until the node can't go on; it must end then.
+    /// Waits until the node can't continue. The caller must then end it.
     pub async fn failed(&self) -> NodeError {
         let mut storage = self.storage.failed();
         let mut start_cut = self.start_cut.subscribe();
@@ -286,7 +284,7 @@ impl Node {
             let Ok(Some(raft)) = raft.wait_for(Option::is_some).await.map(|r| r.clone()) else {
                 return std::future::pending().await;
             };
-            // These end with Raft's core. The full metrics would wake this task several times for each entry.
+            // These metrics end with Raft's core. The full metrics would wake this task several times for each entry.
             let mut roles = raft.server_metrics();
             while roles.changed().await.is_ok() {}
             match &raft.metrics().borrow_watched().running_state {
@@ -307,13 +305,13 @@ impl Node {
         }
     }
 
-    /// Has this process end, since another acts for the same node.
+    /// Makes this process end, because another process acts as the same node.
     pub(super) fn must_end(&self, why: String) {
         self.ends.send_replace(Some(why));
     }
 
-    /// Ends Raft, then the storage: its directory can be opened again afterwards, by this process only if both ended in
-    /// order, which is what is returned. Else something may still act on what this node was.
+    /// Stops Raft and then the storage. Returns whether both stopped cleanly. Only then may this process open the directory again, since
+    /// otherwise a task may still act as the old node.
     pub async fn shutdown(&self) -> bool {
         // A stalled stream may keep this node in memory. Its upkeep must not touch a directory that is opened again.
         self.stewards
@@ -322,7 +320,7 @@ impl Node {
             .clear();
         self.disk_needs.forget(self.number());
         let raft = self.raft.borrow().clone();
-        // Raft waits for what it gave the storage, and that may wait for room.
+        // Raft waits for its pending writes, and those may be waiting for disk space.
         self.storage.hurry();
         let mut in_order = true;
         if let Some(raft) = raft
@@ -343,12 +341,11 @@ impl Node {
         }
     }
 
-    /// Makes this node a voter of a new cluster. The seed is durable before Raft starts and may vote; repeating
-    /// it with the same content is the success that it was, or finishes what was cut: a caller that leaves may leave
-    /// between the two.
+    /// Makes this node a voter of a new cluster. The seed is durable before Raft starts and can vote. A caller may disconnect between those
+    /// two steps, so repeating the call with the same seed completes it and succeeds.
     ///
     /// # Errors
-    /// A sentence for people, when the seed is not for this node or the node belongs to another cluster.
+    /// When the seed does not list this node, or the node belongs to another cluster.
     pub async fn bootstrap(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
         let (node, name) = {
             let identity = self.identity();
@@ -362,7 +359,7 @@ impl Node {
         self.adopt(seed).await
     }
 
-    /// Makes the node one of a cluster, durably, and starts Raft.
+    /// Durably records that the node belongs to the cluster of `seed`, and starts Raft.
     pub(crate) async fn adopt(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
         let _one_at_a_time = self.bootstrapping.lock().await;
         let mut identity = self.identity().clone();
@@ -417,12 +414,12 @@ impl Node {
             .await
             .map_err(|e| fatal(&e))?;
         if seed.members.is_empty() {
-            // It has joined: who the members are it learns from their log (H6), which has begun.
+            // This node has joined an existing cluster, and learns the members from that cluster's log (H6).
             self.raft.send_replace(Some(raft));
             std::mem::forget(unfinished);
             return Ok(());
         }
-        // The same first membership on every node; a node whose log has begun refuses it, and is right.
+        // Every node gets the same first membership. A node whose log has already begun refuses it, which is harmless.
         let members: BTreeMap<u64, Peer> = seed
             .members
             .iter()
@@ -455,12 +452,12 @@ impl Node {
         self.raft.borrow().clone().ok_or(ProposeError::NotBootstrapped)
     }
 
-    /// Peers, for calls that are not replication.
+    /// The connections for calls other than replication.
     pub(super) fn peers(&self) -> &Peers {
         &self.peers
     }
 
-    /// Raft, if a peer's request was meant for this incarnation of this cluster.
+    /// Returns Raft if a peer's request names this cluster and this node id.
     pub(super) fn meant_for_us(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
         {
             let identity = self.identity();
@@ -484,7 +481,7 @@ impl Node {
         Some(self.address_of(id, leader))
     }
 
-    /// `leader`, `follower`, `candidate`, `learner`, or `not bootstrapped`.
+    /// Returns `leader`, `follower`, `candidate`, `learner`, `stopped` or `not bootstrapped`.
     pub fn role(&self) -> &'static str {
         let Ok(raft) = self.raft() else {
             return "not bootstrapped";
@@ -498,7 +495,7 @@ impl Node {
         }
     }
 
-    /// The members, by node id, and where they are by now.
+    /// Returns the members by node id, with their current addresses.
     pub fn members(&self) -> Vec<(NodeId, Peer)> {
         let Ok(raft) = self.raft() else { return Vec::new() };
         let metrics = raft.metrics();
@@ -513,17 +510,16 @@ impl Node {
             .collect()
     }
 
-    /// Whether this node leads, and knows all that an earlier leader acknowledged.
+    /// Checks that this node leads, and has applied everything that earlier leaders acknowledged.
     ///
     /// # Errors
-    /// Who leads, or what is waited for.
+    /// When the node is not the leader, or has not applied an entry of its own term yet.
     pub fn leads(&self) -> Result<(), ProposeError> {
         self.leading().map(drop)
     }
 
-    /// Whether this node leads and has applied an entry of its own term: only then does its state hold all
-    /// that an earlier leader acknowledged, and may decide about a proposal (H1).
-    /// Returns the term too.
+    /// Returns Raft and the term, if this node leads and has applied an entry of its own term. Only then does its state include everything
+    /// that earlier leaders acknowledged, so only then may it decide on a proposal (H1).
     pub(super) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
         let raft = self.raft()?;
         let term = {
@@ -548,7 +544,7 @@ async fn propose_genesis(env: Env, raft: Raft, machine: Machine, genesis: Comman
             && let Err(e) = raft.client_write(Data(genesis.encode())).await
         {
             tracing::debug!("the first entry was not written yet: {e}");
-            // A named journal's leader may have rested meanwhile.
+            // A named journal's leader may have gone idle meanwhile.
             drop(raft.trigger().heartbeat().await);
         }
         env.sleep(GENESIS_EVERY).await;

@@ -9,7 +9,7 @@ use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::sync::Arc;
 
-/// Which named journal a copy belongs to, and what it shares with the others.
+/// The identity of a named journal, and the resources that its copy shares with the others.
 #[derive(Clone)]
 pub(crate) struct Named {
     pub(crate) name: JournalName,
@@ -18,7 +18,7 @@ pub(crate) struct Named {
     pub(crate) peers: Peers,
 }
 
-/// Everything that a node's copy of a journal is opened with.
+/// The configuration of a node's copy of one journal.
 #[derive(Clone)]
 pub(crate) struct CopyConfig {
     pub(crate) env: Env,

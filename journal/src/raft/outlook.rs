@@ -1,13 +1,13 @@
-//! How a node shares its disk out between the log and the bases (H4).
+//! Divides a node's disk between the log and the bases (H4).
 //!
-//! What gives a disk room again is the next base, which needs room first. So the log leaves that room, as far as there is that much, and
-//! a fold is due before the log would have to stop for it. An example, a disk of 100 MB whose base has 20:
+//! Only the next base frees disk space, but it needs space first. So the log leaves that space free if the disk has that much, and
+//! compaction becomes due before the log would have to stop. For example, on a disk of 100 MB with a base of 20 MB:
 //!
 //! ```text
-//! free 60, 10 written since     all is well: a base of 30 at most is to come
-//! free 38, 25 written since     short: older bases and editlogs go, whatever the retention says; a fold is due
-//! free 30, 28 written since     the log makes no spare editlog any more, and data waits for the fold
-//! free 12                       others took it. No base fits, so nothing is kept for one: the log may have it
+//! free 60, 10 written since     fine: the next base needs 30 at most
+//! free 38, 25 written since     short: older bases and editlogs are removed despite retention, and compaction is due
+//! free 30, 28 written since     the log allocates no more spare editlogs, and data waits for the compaction
+//! free 12                       others took the space. No base fits, so none is reserved for it and the log may use it
 //! ```
 
 use super::node::Node;
@@ -17,17 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// How often a node looks how much room there is.
+/// How often a node checks its free space.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Editlogs' worth of free space, beside that for the next base, below which a fold is due.
+/// Compaction is due when the free space beyond the next base's falls below this many editlogs.
 const EARLY_EDITLOGS: u64 = 4;
-/// A fold that is made for the sake of room only is worth it from this part of the base on.
+/// A compaction that only frees space is worthwhile once the stream after the base reaches the base's size divided by this.
 const GAINED_PART: u64 = 8;
-/// Beside its RDB a base has some smaller files.
+/// An allowance for the small files beside a base's RDB.
 const BESIDES_BYTES: u64 = 1024 * 1024;
 
-/// The free space below which each journal of a process is short, by its number. They share one disk, so all of them give up their past
-/// when one needs the room.
+/// For each journal of a process, by number, the free space below which it is short. The journals share one disk, so all of them drop their
+/// history when one needs the space.
 #[derive(Clone, Default)]
 pub(crate) struct DiskNeeds(Arc<Mutex<Needs>>);
 
@@ -42,7 +42,7 @@ impl DiskNeeds {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a journal's need, and how much is `free` by now.
+    /// Records a journal's need and the current `free` space.
     fn note(&self, number: u64, bytes: u64, free: u64) {
         let mut needs = self.needs();
         needs.bytes.insert(number, bytes);
@@ -54,7 +54,7 @@ impl DiskNeeds {
         self.needs().bytes.remove(&number);
     }
 
-    /// Whether any journal was short at the last look.
+    /// Whether any journal was short at the last check.
     pub(super) fn is_short(&self) -> bool {
         self.needs().is_short
     }
@@ -64,36 +64,37 @@ fn short_below(next_base: NextBase, editlog: u64) -> u64 {
     next_base.at_most.saturating_add(EARLY_EDITLOGS * editlog)
 }
 
-/// What a node's disk will have room for.
+/// The forecast of a node's disk space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Outlook {
-    /// What is left for the next base.
+    /// The space that is kept free for the next base.
     next_base: NextBase,
-    /// There is hardly more than that, or the quota is near: the past that is kept for restores goes first, and a fold is due if it has room.
+    /// Whether little more than that is free, or the quota is near. The history for restores is then dropped first, and compaction is due
+    /// if its base fits.
     pub(super) is_short: bool,
-    /// There is as much as the next base needs at least.
+    /// Whether the free space covers the next base's minimum size.
     fits: bool,
-    /// Bases that came to nothing, as far as that can be known: they have been whole for a while, this node hears from its leader, and
-    /// another base found no room. One that still goes to the other nodes looks the same but for that.
+    /// The bases that seem abandoned: they have been complete for a while, this node hears from its leader, and another base didn't fit.
+    /// Without that last condition, a base that is still being uploaded to other nodes would look the same.
     pub(super) left_over: BTreeSet<BaseName>,
 }
 
-/// What is known of the bases' sizes, in bytes.
+/// The known sizes of bases, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bases {
     newest: u64,
-    /// The last one for which there was no room.
+    /// The last base that didn't fit.
     refused: u64,
-    /// On their way: their room is theirs already.
+    /// The bases that are being received. Their space is already allocated.
     coming: u64,
 }
 
 impl Outlook {
-    /// Of a node with `since` bytes of the stream behind its newest base, and `free` bytes on its disk. `folds_at` is what makes a fold due
-    /// on any disk.
+    /// Returns the forecast for a node with `since` bytes of stream after its newest base, and `free` bytes on its disk. `folds_at` is the
+    /// usual threshold for compaction.
     ///
-    /// A dataset hardly grows by more than what was written. Most of that writes over what is there: where no fold came for long, it is not
-    /// all counted, so that such a node does not stop at half of a large disk.
+    /// A dataset rarely grows by more than the bytes written, and most writes overwrite existing data. So the expected growth is capped.
+    /// Otherwise a node that has long gone without compaction would stop at half of a large disk.
     fn of(bases: Bases, since: u64, free: u64, editlog: u64, folds_at: u64) -> Outlook {
         let growth = since
             .min(bases.newest.max(folds_at))
@@ -113,8 +114,8 @@ impl Outlook {
     }
 }
 
-/// Which of the bases that have been whole for a while may go, given the bytes of one that found no room since, and whether this node would know
-/// if the journal had begun to rest on them.
+/// Returns the `settled` bases that may be removed. Any may be removed only if another base was refused for lack of space, and this node
+/// would know if one of them had become the journal's base.
 fn left_over(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) -> BTreeSet<BaseName> {
     match refused > 0 && hears_of_commits {
         true => settled,
@@ -123,7 +124,7 @@ fn left_over(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) 
 }
 
 impl Node {
-    /// Looks how much room there is, for as long as the node lives.
+    /// Checks the free space periodically, for as long as the node lives.
     pub(super) async fn keep_room(node: Weak<Node>) {
         while let Some(node) = node.upgrade() {
             if let Err(why) = node.look_at_room().await {
@@ -136,7 +137,7 @@ impl Node {
     async fn look_at_room(&self) -> std::io::Result<()> {
         let editlog = u64::from(self.config().storage.segment_bytes);
         let lacks_room = self.storage.is_refused();
-        // Where the log has plenty, a base must not change that; where it has not, the base is the way out.
+        // A base must not make a log with plenty of space short. If the log is short already, the base is the remedy.
         let leaves = match lacks_room || self.conditions.board().outlook.is_short {
             true => 0,
             false => 2 * editlog,
@@ -166,8 +167,8 @@ impl Node {
         self.measure_disk().await
     }
 
-    /// Whether a fold is due on this leader for the room that it will give, with `since` bytes of the stream behind the base: at once where data
-    /// waits for it; else when a disk is about to run out of room for one, but not again before there is something to be gained.
+    /// Whether this leader should compact to free space, with `since` bytes of stream after the base. Compaction is due at once if data is
+    /// waiting for space. It is also due when a disk will soon lack space for a base, but only if there is enough to gain.
     pub(super) fn folds_for_room(&self, since: u64) -> bool {
         let Ok((raft, term)) = self.leading() else {
             return false;
@@ -228,7 +229,7 @@ mod tests {
 
     #[test]
     fn h04_the_next_base_has_room_before_the_log_takes_it() {
-        // All that was written may be new.
+        // All written bytes may be new data.
         assert_eq!(of(10, 30, 500).next_base.at_most, mb(41));
         assert!(!of(10, 30, 46).is_short && of(10, 30, 44).is_short);
         assert!(
@@ -236,7 +237,7 @@ mod tests {
             "a fold would come to nothing"
         );
         assert!(of(94, 1, 100).is_short && of(94, 1, 100).fits);
-        // No fold came for long: a large disk is not half lost for that.
+        // A long time without compaction does not cost half of a large disk.
         assert_eq!(of(0, 200_000, 9).next_base.at_most, mb(4097));
     }
 

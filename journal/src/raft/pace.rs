@@ -1,16 +1,16 @@
 //! Sends fewer, larger requests to a follower that the quorum does not need.
 //!
-//! A request costs a follower the same wake-ups and the same sync, whether it has one entry or ten. A follower is *surplus* if its
-//! latest answer came after those entries were committed. Its stream then rests for [`PAUSE`] after each request, and openraft puts all
-//! entries of that time into the next one:
+//! A request costs a follower the same wake-ups and the same sync, whether it has one entry or ten. A follower is *surplus* if its latest
+//! response came after those entries were committed. Its stream then waits for [`PAUSE`] after each request, and openraft puts all entries
+//! of that time into the next one:
 //!
 //! ```text
 //! needed    1  2  3  4  5  6  7  (hangs)
-//! surplus   1           2-5         6-8  9  10     its answer commits 8, so it is needed from then on
+//! surplus   1           2-5         6-8  9  10     its response commits 8, so it is needed from then on
 //! ```
 //!
-//! - The followers whose answers made the latest commit are not surplus. So a quorum always gets each entry at once.
-//! - If one of that quorum fails or slows down, the surplus follower gets the entry after one pause at most.
+//! - The followers whose responses made the latest commit are not surplus. So a quorum always gets each entry at once.
+//! - If a follower of that quorum fails or slows down, the surplus follower gets the entry after one pause at most.
 //! - A follower that catches up gets no pause. Entries that are more than a pause apart never wait.
 //!
 //! This module only delays requests, as a network could. It has no part in what counts as committed.
@@ -27,12 +27,12 @@ use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Several appends on a fast disk. Readers of a surplus follower see a commit this much later.
+/// The time of several appends on a fast disk. Readers of a surplus follower see a commit this much later.
 pub(super) const PAUSE: Duration = Duration::from_millis(4);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// Decides from the answers on one stream whether its follower is surplus.
+/// Decides from the responses on one stream whether its follower is surplus.
 #[derive(Default)]
 pub(super) struct Pace {
     matched: Option<LogId>,
@@ -40,9 +40,9 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Notes that the follower has the log up to `matched`. The entries before `committed_end` were committed without this answer.
+    /// Records that the follower has the log up to `matched`. The entries before `committed_end` were committed without this response.
     pub(super) fn answered(&mut self, matched: LogId, committed_end: u64) {
-        // The answer to a request without entries repeats the previous one.
+        // The response to a request without entries repeats the previous one.
         if self.matched.replace(matched) != Some(matched) {
             let is_surplus = matched.index < committed_end;
             self.is_surplus

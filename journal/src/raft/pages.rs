@@ -1,8 +1,8 @@
-//! The older parts of the index, for readers that begin in the past.
+//! Rebuilds older parts of the index, for readers that begin in the past.
 //!
-//! They are not kept but made again, by replaying the log from the checkpoint before what a reader wants up to the next:
-//! what is needed for that is verified anyway, and a second copy on disk could only differ. A few are kept in memory, so
-//! that readers who are behind together share them; the rest of a journal, however long, takes none.
+//! A page is not stored. It is rebuilt by replaying the log from the checkpoint before the reader's position to the next checkpoint. Those
+//! records must be read and verified anyway, and a second copy on disk could disagree with them. A few pages stay in memory, so that
+//! readers at similar positions share them. The rest of the journal takes no memory, however long it is.
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::machine::{JournalState, Machine};
@@ -18,21 +18,21 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Pages in memory at most, each of [`CheckpointEvery`] entries: 12 MiB of small entries in all.
+/// The maximum number of pages in memory. Each covers [`CheckpointEvery`] entries, so small entries take 12 MiB in all.
 const PAGES_MAX: usize = 8;
-/// How long a page stays in memory at most. A reader that still needs it makes it again.
+/// The longest time that a page stays in memory. A reader that still needs it rebuilds it.
 const PAGES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
 
 /// The index between two checkpoints.
 #[derive(Debug)]
 struct Page {
     index: EntryIndex,
-    /// Behind its last place in the log.
+    /// The log index after its last entry.
     ends_at: u64,
 }
 
 impl Page {
-    /// What the index of `state` holds: all since the last checkpoint but one.
+    /// Copies the index of `state`, which covers all entries since the second-last checkpoint.
     fn of(state: &JournalState) -> Self {
         Page {
             index: state.index.clone(),
@@ -40,7 +40,8 @@ impl Page {
         }
     }
 
-    /// What `seek` wants of it; none when there is nothing from there on in this page. `None` when another page has it.
+    /// Returns up to `most` entries from `seek` on. The list is empty if this page has no more. Returns `None` if `seek` lies in another
+    /// page.
     fn read(&self, seek: Seek, most: usize) -> Option<Vec<IndexEntry>> {
         let found = self.index.read(seek, most)?;
         let here = match seek {
@@ -51,16 +52,16 @@ impl Page {
     }
 }
 
-/// Makes pages, and has the last ones in memory.
+/// Builds pages and caches the latest ones.
 pub(super) struct Pages {
     env: Env,
     storage: Storage,
     every: CheckpointEvery,
-    /// The most recently used in front.
+    /// The cached pages, most recently used first.
     recent: Arc<Mutex<VecDeque<Arc<Page>>>>,
     /// Empties `recent`.
     expiry: Duty,
-    /// One is made at a time: readers that want the same one wait for it.
+    /// Allows one build at a time. Readers that need the same page wait for it.
     making: tokio::sync::Mutex<()>,
 }
 
@@ -85,11 +86,11 @@ impl Pages {
         }
     }
 
-    /// The admitted entries of whole groups as `seek` wants them, `most` at the most; none when the journal has none there
-    /// yet. `machine` is the state that goes on: its index has what is newest.
+    /// Returns up to `most` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
+    /// yet. `machine` is the live state, whose index has the newest entries.
     ///
     /// # Errors
-    /// When the log can't be read where the index has to be made again from it.
+    /// When the index must be rebuilt from records that can't be read.
     pub(super) async fn read(
         &self,
         machine: &Machine,
@@ -102,13 +103,13 @@ impl Pages {
                 if let Some(found) = state.index.read(seek, most) {
                     return Ok(found);
                 }
-                // What is in memory begins at a checkpoint: no group reaches over it.
+                // The live index begins at a checkpoint, so no transaction spans that boundary.
                 (state.index.begins_at(), state.admission.cluster())
             };
             let page = self.page(machine, seek, end, cluster).await?;
             match page.read(seek, most) {
                 Some(found) if !found.is_empty() => return Ok(found),
-                // Renewals only, up to the next page.
+                // The rest of this page has only renewals.
                 Some(_) => seek = Seek::Log(page.ends_at),
                 None => return Err(ReadError::NotFound { index: page.ends_at }),
             }
@@ -149,7 +150,7 @@ impl Pages {
         Ok(page)
     }
 
-    /// The state at the newest checkpoint before what `seek` wants, or where the log begins.
+    /// Returns the state at the newest checkpoint before `seek`, or at the log's beginning.
     fn state_before(
         &self,
         machine: &Machine,
@@ -163,7 +164,7 @@ impl Pages {
         let Some(trimmed) = self.storage.trimmed() else {
             return Ok(JournalState::from(None, self.every, &self.env));
         };
-        // It may be about to begin later: then a reader of what goes finds out at the next step.
+        // A trim may be about to move the beginning. A reader of the trimmed part then finds out at its next step.
         let beginning = machine.beginning().filter(|b| {
             b.applied.index == trimmed.index
                 && match seek {
@@ -179,7 +180,7 @@ impl Pages {
         ))
     }
 
-    /// The state before the first of the entries `from..=to` that is not inside a transaction. `None` if all of them are.
+    /// Returns the state before the first of the entries `from..=to` that is not inside a transaction, or `None` if all of them are.
     ///
     /// # Errors
     /// When the log can't be read up to there, or does not reach back to `from`.
@@ -222,8 +223,8 @@ impl Pages {
         }
     }
 
-    /// Replays the log from the newest checkpoint before what `seek` wants, up to `end` at most. Checkpoints that are missing
-    /// on the way are made again.
+    /// Builds the page for `seek` by replaying the log from the preceding checkpoint, up to `end` at most. It also recreates the missing
+    /// checkpoints that it passes.
     async fn make(
         &self,
         machine: &Machine,

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// A call's answers, once the peer has taken it.
+/// A call's responses, once the peer has accepted the call.
 type Answers = Result<Messages<RaftAppendResponse>, Status>;
 
 /// One connection to each address, made when it is first used and again when it breaks. Clones share the connections.
@@ -49,7 +49,7 @@ impl Peers {
         raft_client(channel(&self.env, address))
     }
 
-    /// Sends the first of `requests` to `peer` by gRPC. Once that is answered, the rest go as in [`Peers::replicate`].
+    /// Sends the first of `requests` to `peer` by gRPC. After its response, the rest go as in [`Peers::replicate`].
     ///
     /// A heartbeat is a stream of one request. So is each of the probes by which a new leader finds the end of a follower's log, and
     /// nothing commits before the last of them. A handshake for each would lengthen every failover.
@@ -76,7 +76,7 @@ impl Peers {
         answers.try_flatten_stream().boxed()
     }
 
-    /// Streams `requests` to the peer at `address` over a new connection: in frames, or by gRPC if the peer takes none.
+    /// Streams `requests` to the peer at `address` over a new connection. It uses frames, or gRPC if the peer does not accept frames.
     pub(super) fn replicate<'a>(
         &'a self,
         address: &'a str,

@@ -1,12 +1,15 @@
-//! All interleavings of changes of members for a few nodes: none loses what was committed.
+//! Checks that no interleaving of membership changes on a few nodes loses a committed entry.
 //!
-//! A model of Raft as openraft has it, driven by the very steps that a leader takes ([`next_step`]). Nodes have a term and a log; a
-//! configuration counts from when it is in a node's log, committed or not. In every state anybody may be elected by any majority that
-//! grants it, a leader may write, take the next step of any change that is asked for, or reach one follower with one more entry, and a
-//! deposed one that has not heard of it may go on. A crash is a leader that does nothing any more; a command that is cut and repeated, a step
-//! that comes later or from another leader.
+//! This is a model of openraft's Raft, driven by the real steps of a leader ([`next_step`]). Each node has a term and a log. A
+//! configuration takes effect as soon as it is in a node's log, committed or not. In every state:
 //!
-//! Broken by intent, the search must find a lost entry: so it is known to look at the right places.
+//! - Any node may be elected by any majority that grants its vote.
+//! - A leader may write, take the next step of any requested change, or send one more entry to one follower.
+//! - A deposed leader may continue until it learns of the new term.
+//!
+//! A crash is a leader that takes no further step. An interrupted and repeated command is a step that comes later, or from another leader.
+//!
+//! With a rule deliberately broken, the search must find a lost entry. That shows that it covers the right cases.
 
 use super::plan::{Change, Roll, Step, next_step};
 use crate::raft::types::{Peer, carried};
@@ -14,7 +17,7 @@ use crate::segment::SeedMember;
 use redoubt_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Sets of nodes 0 to 7, a bit each.
+/// A set of the nodes 0 to 7, with one bit each.
 type Nodes = u8;
 
 fn ids(nodes: Nodes) -> impl Iterator<Item = u64> {
@@ -25,7 +28,7 @@ fn mask(ids: impl IntoIterator<Item = u64>) -> Nodes {
     ids.into_iter().fold(0, |set, id| set | 1 << id)
 }
 
-/// Who counts: voters, those before a change that is half done, and learners.
+/// A membership: the voters, the previous voters during a half-done change, and the learners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Config {
     before: Option<Nodes>,
@@ -38,7 +41,7 @@ impl Config {
         self.before.unwrap_or(0) | self.voters | self.learners
     }
 
-    /// Whether `nodes` are a majority, of both sets where there are two.
+    /// Whether `nodes` are a majority of the voters, and of the previous voters if there are any.
     fn carries(self, nodes: Nodes) -> bool {
         let sets: Vec<BTreeSet<u64>> = self
             .before
@@ -63,7 +66,7 @@ type Entry = (u8, What);
 struct Node {
     term: u8,
     log: Vec<Entry>,
-    /// While it believes to lead in its term: how much of its log is committed, and how much each node has.
+    /// While the node believes that it leads: the committed length of its log, and the length that each node has.
     leads: Option<(usize, [u8; 5])>,
 }
 
@@ -84,11 +87,11 @@ impl Node {
 struct World {
     nodes: [Node; 5],
     writes: u8,
-    /// What was ever committed: acknowledged, if it was a write.
+    /// All entries that were ever committed. The writes among them count as acknowledged.
     committed: Vec<Entry>,
 }
 
-/// What is explored, and which rules hold.
+/// The scenario to explore, and the rules that hold in it.
 #[derive(Clone)]
 struct Rules {
     voters: Nodes,
@@ -111,7 +114,7 @@ fn peer(id: u64) -> Peer {
 
 fn member(id: u64) -> SeedMember {
     SeedMember {
-        // Ids of the model begin with 0, those of nodes do not.
+        // The model's ids begin at 0, but node ids begin at 1.
         node: NodeId::new(id + 1).unwrap(),
         name: peer(id).name,
         address: peer(id).address,
@@ -181,7 +184,7 @@ impl World {
         }
     }
 
-    /// Every state that may follow; `Err` with what is lost in one of them.
+    /// Returns all successor states, or an error that describes the entry that one of them loses.
     fn next(&self, rules: &Rules) -> Result<Vec<World>, String> {
         let mut next = Vec::new();
         for id in 0..self.nodes.len() {
@@ -212,7 +215,7 @@ impl World {
         };
         let voters = config.before.unwrap_or(0) | config.voters;
         let may = mask(ids(voters & !me).filter(|other| grants(*other)));
-        // Any majority, but none with more votes than it takes.
+        // Try every majority that has no spare vote.
         for others in (0..=may).filter(|set| set & !may == 0) {
             let granted = others | me;
             let spare = ids(others).any(|other| config.carries(granted & !(1 << other)));
@@ -252,7 +255,7 @@ impl World {
             world.writes = writes;
             next.push(world);
         };
-        // As `Node::leading`: an entry of its own term is applied.
+        // As in `Node::leading`, the leader must have applied an entry of its own term.
         let settled = committed
             .checked_sub(1)
             .is_some_and(|last| node.log[last].0 == node.term);
@@ -294,7 +297,7 @@ impl World {
         Ok(())
     }
 
-    /// What a majority has is committed, once it ends with an entry of the leader's own term.
+    /// Commits the longest prefix that a majority has and that ends with an entry of the leader's own term.
     fn commit(&mut self, id: usize, config: Config) -> Result<(), String> {
         let node = &mut self.nodes[id];
         let Some((committed, has)) = node.leads else {
@@ -322,7 +325,7 @@ impl World {
     }
 }
 
-/// Walks through every state; returns how many there are.
+/// Visits every state, and returns their number.
 fn explore(rules: &Rules) -> Result<usize, String> {
     let first = World::new(rules);
     let mut seen = BTreeSet::from([first.clone()]);

@@ -1,13 +1,13 @@
-//! The next step of a change of members. Pure.
+//! Decides the next step of a membership change. This module is pure.
 //!
-//! Every change is a walk of small steps, each decided anew from the membership as it is by then. So it does not matter who asks for
-//! the next one, whoever leads by now, and what became of the answer to the last: asked again, a change goes on where it was cut, and one
-//! that is done is done. For example `add journal-4`, cut twice:
+//! Each step is derived from the current membership. So it does not matter which caller asks, which node leads, or whether the last
+//! response was lost. A repeated request continues where the change was interrupted, and a finished change reports `Done`. For example,
+//! `add journal-4`, interrupted twice:
 //!
 //! | members | next step |
 //! |---|---|
-//! | 1 2 3 | `Learn`: 4 is sent the journal, and does not count |
-//! | 1 2 3 (4) | `Vote`: once it is level, and holds the base |
+//! | 1 2 3 | `Learn`: 4 receives the journal, and does not vote |
+//! | 1 2 3 (4) | `Vote`: once 4 has caught up and holds the base |
 //! | 1 2 3 and 1 2 3 4 | `Finish`: the leader died between the two halves |
 //! | 1 2 3 4 | `Done` |
 
@@ -15,26 +15,26 @@ use super::super::types::Peer;
 use crate::segment::SeedMember;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Members at most: Raft groups larger than this only get slower.
+/// The maximum number of members. A larger Raft group only gets slower.
 pub const MEMBERS_MAX: usize = 9;
 
-/// What is to become of the membership.
+/// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A node that has joined becomes a voter.
     Add(SeedMember),
-    /// The member of that name, or of that id, goes.
+    /// The member with this name or id is removed.
     Remove(String),
-    /// The member of that name is reached elsewhere: what answers there is `at`.
+    /// A member gets a new address.
     Move {
         /// Its name, or its id.
         name: String,
-        /// What answers at the new address.
+        /// The node that responds at the new address.
         at: SeedMember,
     },
-    /// A node that has joined takes the place of the voter of that name.
+    /// A node that has joined replaces a member.
     Replace {
-        /// Its name, or its id.
+        /// The old member's name or id.
         old: String,
         /// The new node.
         new: SeedMember,
@@ -43,38 +43,38 @@ pub enum Change {
     Align(Vec<SeedMember>),
 }
 
-/// Who the members are.
+/// The current membership.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Roll {
-    /// The voters; two sets between the two halves of a change.
+    /// The voters. There are two sets between the two halves of a change.
     pub(in super::super) configs: Vec<BTreeSet<u64>>,
-    /// All members, learners among them.
+    /// All members, including learners.
     pub(in super::super) members: BTreeMap<u64, Peer>,
 }
 
-/// What is to be done next.
+/// The next step of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in super::super) enum Step {
-    /// Nothing.
+    /// The change is complete.
     Done,
-    /// The second half of a change whose first one is in the log: these are the voters.
+    /// Write the second half of a change whose first half is in the log. These are the final voters.
     Finish(BTreeSet<u64>),
-    /// A node is sent the journal, without a vote.
+    /// Add a node as a learner.
     Learn(u64, Peer),
-    /// A member is reached elsewhere.
+    /// Change a member's address.
     Readdress(u64, Peer),
-    /// A learner goes.
+    /// Remove a learner.
     Forget(u64),
-    /// These are to be the voters; `new` is one of them who was none.
+    /// Change the voters.
     Vote {
-        /// All of them.
+        /// All future voters.
         voters: BTreeSet<u64>,
-        /// The new one.
+        /// The voter that is added, if any.
         new: Option<u64>,
     },
 }
 
-/// A node's id as people read and write it.
+/// Formats a node id as users read and type it.
 fn shown(id: u64) -> String {
     format!("{id:016x}")
 }
@@ -112,7 +112,7 @@ impl Roll {
         }
     }
 
-    /// Has `new`, which is a member, vote in the place of `instead`.
+    /// Returns the step that makes the member `new` a voter, in place of `instead` if that is given.
     fn vote(&self, new: u64, instead: Option<u64>) -> Step {
         let mut voters = self.voters();
         if let Some(old) = instead {
@@ -133,10 +133,10 @@ fn peer(m: &SeedMember) -> Peer {
     }
 }
 
-/// The next step towards `change`; `is_gone` knows the names of members that were taken out lately.
+/// Returns the next step towards `change`. `is_gone` says whether a member of that name was removed recently.
 ///
 /// # Errors
-/// Why it can't be: a sentence for people.
+/// When the change is impossible. The message is for the user.
 pub(in super::super) fn next_step(
     roll: &Roll,
     change: &Change,
@@ -182,7 +182,7 @@ pub(in super::super) fn next_step(
     }
 }
 
-/// Adds or replaces one voter at a time, and removes voters only when no more are to come.
+/// Adds or replaces one voter at a time, and removes voters only after all additions.
 fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
     if wanted.is_empty() {
         return Err("no voter is named".to_owned());
@@ -205,7 +205,7 @@ fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
         }
     }
     if let Some(new) = wanted.iter().find(|m| !voters.contains(&m.node.get())) {
-        // A sole voter needs a second one to hand its leadership to before it can go.
+        // A sole voter can't be replaced directly: it first needs a second voter to hand its leadership to.
         let old = unwanted()
             .max_by_key(|(_, old)| old.name == new.name)
             .filter(|_| voters.len() > 1);
@@ -214,7 +214,7 @@ fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
     if unwanted().next().is_none() {
         return Ok(Step::Done);
     }
-    // All at once: one by one, the dead ones might be left without a majority.
+    // Remove them all at once. After a single removal, dead voters might still prevent a majority.
     voters.retain(|id| wanted.iter().any(|m| m.node.get() == *id));
     Ok(Step::Vote { voters, new: None })
 }
@@ -410,7 +410,7 @@ mod tests {
                 .contains("is a voter already")
         );
         assert!(next(&three, &Change::Remove("nobody".into())).is_err());
-        // The same node elsewhere.
+        // The same node at another address.
         let moved = SeedMember {
             address: "elsewhere:3".into(),
             ..node(3)

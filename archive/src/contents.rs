@@ -1,4 +1,4 @@
-//! What there is in an archive, as of the last look.
+//! Lists the contents of an archive and keeps the list up to date.
 
 use crate::limits::LOOK_EVERY;
 use crate::span::{Place, Span};
@@ -9,24 +9,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// See the module's head.
+/// The objects and bases of an archive at the time of the last listing.
 #[derive(Clone, Debug)]
 pub struct Contents {
     /// The names of the stream's objects.
     pub(crate) spans: BTreeSet<Offset>,
-    /// Where the oldest begins.
+    /// The start of the oldest object.
     pub beginning: Place,
-    /// The newest one's header.
+    /// The header of the newest object.
     pub last: Span,
-    /// Those that the stream goes on from, oldest first.
+    /// The bases from which the archived stream continues, oldest first.
     pub bases: Vec<Base>,
 }
 
 impl Contents {
-    /// Looks at all of it.
+    /// Lists the whole archive.
     ///
     /// # Errors
-    /// [`ArchiveError`], also when there is nothing.
+    /// When the archive is empty or can't be read.
     pub async fn look(shelf: &Shelf) -> Result<Self, ArchiveError> {
         let spans = shelf.spans(None).await?;
         let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
@@ -43,7 +43,7 @@ impl Contents {
         })
     }
 
-    /// What there is now, and what comes later for as long as the task lives.
+    /// Lists the archive now, and returns a task that keeps the list up to date until it is dropped.
     pub(crate) async fn follow(
         env: &Env,
         shelf: &Shelf,
@@ -58,7 +58,7 @@ impl Contents {
                 match now.more(&shelf).await {
                     Ok(None) => {}
                     Ok(Some(more)) => drop(sender.send_replace(Arc::new(more))),
-                    // What is known is good for what it holds.
+                    // The previous list is still valid for the objects that it names.
                     Err(e) => tracing::warn!("can't look for what was archived meanwhile: {e}"),
                 }
             }
@@ -66,7 +66,7 @@ impl Contents {
         Ok((known, looking))
     }
 
-    /// With what came since, if anything did.
+    /// Returns the contents with the objects archived since the last listing, or `None` if there are no new objects.
     async fn more(&self, shelf: &Shelf) -> Result<Option<Self>, ArchiveError> {
         let newer = shelf.spans(self.spans.last().copied()).await?;
         let Some(last) = newer.last() else {
@@ -82,13 +82,13 @@ impl Contents {
         }))
     }
 
-    /// The object that holds what comes behind `at`, if one does.
+    /// Returns the name of the object that should hold the byte after `at`, if any.
     pub(crate) fn holder(&self, at: Offset) -> Option<Offset> {
         self.spans.range(..=at).next_back().copied()
     }
 }
 
-/// The bases that the stream goes on from; `had` need not be read again.
+/// Returns the bases from which the archived stream continues. Does not read the manifests in `had` again.
 async fn bases(
     shelf: &Shelf,
     beginning: &Place,

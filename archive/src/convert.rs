@@ -1,4 +1,4 @@
-//! Between nouns and the messages that objects begin with.
+//! Converts between the archive's types and the protobuf messages in object headers.
 
 use crate::span::{Gap, Piece, Place, Span};
 use redoubt_client::Session;
@@ -24,7 +24,7 @@ fn place_from(field: &'static str, p: Option<&v1::ArchivedPlace>) -> Result<Plac
     })
 }
 
-/// A session record to the wire.
+/// Converts a session record to its message.
 pub(crate) fn session(s: &Session) -> v1::Session {
     v1::Session {
         epoch: s.epoch.get(),
@@ -43,7 +43,7 @@ fn session_from(s: &v1::Session) -> Result<Session, InvalidField> {
     })
 }
 
-/// A piece to its message.
+/// Converts a piece to its message.
 pub(crate) fn piece(p: &Piece) -> v1::ArchivedPiece {
     v1::ArchivedPiece {
         name: p.name.clone(),
@@ -51,7 +51,7 @@ pub(crate) fn piece(p: &Piece) -> v1::ArchivedPiece {
     }
 }
 
-/// A header to its message.
+/// Converts a header to its message.
 pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
     let gap = |gap: &Gap| v1::ArchivedGap {
         from: gap.from.get(),
@@ -70,7 +70,7 @@ pub(crate) fn span(s: &Span) -> v1::ArchivedSpan {
     }
 }
 
-/// A header from its message.
+/// Converts a message to a header.
 pub(crate) fn span_from(s: &v1::ArchivedSpan) -> Result<Span, InvalidField> {
     let journal =
         JournalName::parse(&s.journal).map_err(|e| InvalidField::new("span.journal", e.to_string()))?;

@@ -1,9 +1,9 @@
-//! What an object is, byte by byte (docs/archive.md has the table).
+//! Encodes and decodes archive objects. docs/archive.md has the byte table.
 //!
-//! Promises that damage of any byte is found, and that a header can be read without what follows it. The entries of a span are kept as
-//! the wire's own messages: what is read from an archive is sent as it lies there.
+//! Damage to any byte is detected, and a header can be read without the rest of its object. A span's entries are stored as the API's own
+//! messages, so a reader of the archive gets them without conversion.
 //!
-//! Pure.
+//! This module is pure.
 
 use crate::convert;
 use crate::span::{Piece, Span};
@@ -14,15 +14,15 @@ use redoubt_types::{Base, BaseChecksum, Offset, payload_crc};
 
 /// The format's version.
 const VERSION: u32 = 1;
-/// That of a span whose entries lie in objects of their own: who knows only the first would take it for an empty one.
+/// The version of a span whose entries are in separate objects. A reader of version 1 would mistake such a span for an empty one.
 const VERSION_IN_PIECES: u32 = 2;
 /// Bytes before the header's message: magic, version and length.
 const FIXED_BYTES: usize = 16;
-/// Bytes of the checksum behind it.
+/// The size of the checksum that follows the header's message.
 const CRC_BYTES: usize = 4;
-/// Bytes of the checksum that ends an object.
+/// The size of the checksum that ends an object.
 const SUM_BYTES: usize = 8;
-/// A header's message at most, bytes: some 60 for each failover there ever was.
+/// The largest header message. A header grows by about 60 bytes for each failover in the journal's history.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What an object holds.
@@ -54,27 +54,27 @@ impl Kind {
     }
 }
 
-/// Why bytes are no object of an archive.
+/// Why bytes are not a valid archive object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// More bytes have to be read first.
     #[error("it ends after {len} bytes, before its header does at {wanted}")]
     Short {
-        /// How many there are.
+        /// The number of bytes available.
         len: usize,
-        /// How many it takes.
+        /// The number of bytes needed.
         wanted: usize,
     },
-    /// It is something else.
+    /// The magic bytes are not those of the expected kind of object.
     #[error("it does not begin as what it is named for")]
     Foreign,
-    /// It was written by a newer program.
+    /// A newer program wrote the object.
     #[error("it is of version {0} of the format, which is newer than this program")]
     Version(u32),
-    /// Some bytes are not what was written.
+    /// Some bytes have changed since they were written.
     #[error("it is damaged: {0}")]
     Damaged(&'static str),
-    /// Its checksums are right, and what it says is not possible.
+    /// The checksums match, but the content is invalid.
     #[error("it can't be read: {0}")]
     Invalid(String),
 }
@@ -91,16 +91,16 @@ impl From<prost::DecodeError> for FormatError {
     }
 }
 
-/// A part of the stream, as it lies in an object.
+/// A decoded object of the stream.
 #[derive(Clone, Debug)]
 pub(crate) struct Stretch {
     pub(crate) span: Span,
-    /// In order; never empty, but where the span is in pieces: then those of one of them, if it was read.
+    /// The entries in order, never empty. If the span is in pieces, these are the entries of one piece, or none until a piece is read.
     pub(crate) entries: Vec<v1::TailEntry>,
 }
 
 impl Stretch {
-    /// Where the entries end that are here.
+    /// Returns the end of the loaded entries.
     pub(crate) fn end(&self) -> Offset {
         let last = self.entries.last().and_then(|tailed| tailed.entry.as_ref());
         last.map_or(self.span.start.at, |e| {
@@ -109,15 +109,15 @@ impl Stretch {
     }
 }
 
-/// Puts an entry behind others, as [`seal_span`] takes them.
+/// Appends `entry` to `entries`, in the encoding that [`seal_span`] expects.
 pub(crate) fn put_entry(entry: &v1::TailEntry, entries: &mut BytesMut) {
     let len = entry.encoded_len();
     entries.reserve(prost::length_delimiter_len(len) + len);
-    // It has room, which is all that could be wrong.
+    // Encoding fails only for lack of space, and the space is reserved.
     let _room = entry.encode_length_delimited(entries);
 }
 
-/// The object that holds `entries` behind `span`, in parts. Where the span is in pieces, there are none.
+/// Encodes an object with the header `span`, and returns it in parts. `entries` is empty if the span is in pieces.
 pub(crate) fn seal_span(span: &Span, entries: Bytes) -> [Bytes; 3] {
     let version = if span.pieces.is_empty() {
         VERSION
@@ -127,12 +127,12 @@ pub(crate) fn seal_span(span: &Span, entries: Bytes) -> [Bytes; 3] {
     seal(Kind::Span, version, &convert::span(span), entries)
 }
 
-/// The object that holds a piece of a span.
+/// Encodes the object that holds a piece of a span.
 pub(crate) fn seal_piece(piece: &Piece, entries: Bytes) -> [Bytes; 3] {
     seal(Kind::Piece, VERSION, &convert::piece(piece), entries)
 }
 
-/// The object that holds a base's manifest.
+/// Encodes the object that holds a base's manifest.
 pub(crate) fn seal_base(base: &Base) -> [Bytes; 3] {
     seal(Kind::Base, VERSION, &redoubt_proto::base(base), Bytes::new())
 }
@@ -150,19 +150,19 @@ fn seal(kind: Kind, version: u32, header: &impl Message, entries: Bytes) -> [Byt
     [head.freeze(), entries, Bytes::copy_from_slice(&sum.to_le_bytes())]
 }
 
-/// What an object's header says, read from its first bytes.
+/// Decodes the header from the first bytes of an object.
 ///
 /// # Errors
-/// [`FormatError::Short`] when more of them are wanted.
+/// [`FormatError::Short`] when more bytes are needed. Other errors when the header is damaged or invalid.
 pub(crate) fn span_of(bytes: &[u8]) -> Result<Span, FormatError> {
     let (message, _) = head(Kind::Span, bytes)?;
     Ok(convert::span_from(&v1::ArchivedSpan::decode(message)?)?)
 }
 
-/// Reads a whole object that holds a part of the stream.
+/// Decodes a whole object of the stream.
 ///
 /// # Errors
-/// [`FormatError`], also when a single bit is not as it was written.
+/// When the object is invalid or damaged, even in a single bit.
 pub(crate) fn open_span(object: &Bytes) -> Result<Stretch, FormatError> {
     let (message, rest) = open(Kind::Span, object)?;
     let span = convert::span_from(&v1::ArchivedSpan::decode(message)?)?;
@@ -174,10 +174,10 @@ pub(crate) fn open_span(object: &Bytes) -> Result<Stretch, FormatError> {
     Ok(Stretch { span, entries })
 }
 
-/// Reads a whole object that holds `piece` of a span.
+/// Decodes the whole object that holds `piece` of a span.
 ///
 /// # Errors
-/// As of [`open_span`].
+/// When the object is invalid or damaged, or holds another piece.
 pub(crate) fn open_piece(object: &Bytes, piece: &Piece) -> Result<Vec<v1::TailEntry>, FormatError> {
     let (message, rest) = open(Kind::Piece, object)?;
     let entries = entries(rest)?;
@@ -199,10 +199,10 @@ fn entries(mut rest: Bytes) -> Result<Vec<v1::TailEntry>, FormatError> {
     Ok(entries)
 }
 
-/// Reads a base's manifest.
+/// Decodes a base's manifest.
 ///
 /// # Errors
-/// As of [`open_span`].
+/// When the object is invalid or damaged.
 pub(crate) fn open_base(object: &Bytes) -> Result<Base, FormatError> {
     let (message, rest) = open(Kind::Base, object)?;
     if !rest.is_empty() {
@@ -211,7 +211,7 @@ pub(crate) fn open_base(object: &Bytes) -> Result<Base, FormatError> {
     Ok(redoubt_proto::base_from(&v1::Base::decode(message)?)?)
 }
 
-/// The header's message, and where what follows the header begins.
+/// Returns the header's message and the position of the first byte after the header.
 fn head(kind: Kind, bytes: &[u8]) -> Result<(&[u8], usize), FormatError> {
     let short = |wanted| FormatError::Short {
         len: bytes.len(),
@@ -242,7 +242,7 @@ fn head(kind: Kind, bytes: &[u8]) -> Result<(&[u8], usize), FormatError> {
     Ok((&bytes[FIXED_BYTES..behind], behind + CRC_BYTES))
 }
 
-/// The header's message and what follows the header, of an object whose checksum is right.
+/// Verifies the object's checksum. Returns the header's message and the bytes after the header.
 fn open(kind: Kind, object: &Bytes) -> Result<(&[u8], Bytes), FormatError> {
     let (message, behind) = head(kind, object)?;
     let end = object.len().saturating_sub(SUM_BYTES).max(behind);

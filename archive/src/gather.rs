@@ -1,9 +1,9 @@
-//! Entries as they come from the journal, gathered into the next object.
+//! Gathers entries from the journal into the next object.
 //!
-//! Decides what is said of each: txids, databases and groups are counted here from the bytes, from a place that is known, since the
-//! first entry may have lost its head (a base may stand within one). What the journal says of the chain must come out.
+//! It computes each entry's txid, database and transaction count from the bytes, starting at a known place. The journal's values would not
+//! do, because the first entry may lack its beginning (a base can lie inside an entry). The computed chain must equal the journal's.
 //!
-//! Pure.
+//! This module is pure.
 
 use crate::format;
 use crate::span::Place;
@@ -16,58 +16,58 @@ use redoubt_types::{Chain, Offset, WallTime, payload_crc};
 /// Why an entry can't be archived.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GatherError {
-    /// It is not the next one.
+    /// The entry does not start where the previous entry ended.
     #[error("an entry at {found} came where {expected} is next")]
     Elsewhere {
-        /// Where it begins.
+        /// The start of this entry.
         found: Offset,
-        /// Where the last one ended.
+        /// The end of the previous entry.
         expected: Offset,
     },
-    /// The journal has another history than what is archived.
+    /// The journal's history differs from the archive's.
     #[error(
         "the journal has chain {journal} at {at}, where the archive comes to {archive}: it is another history"
     )]
     Forked {
-        /// Where.
+        /// The offset at which the chains were compared.
         at: Offset,
-        /// The journal's.
+        /// The journal's chain.
         journal: Chain,
-        /// What the archive's, extended by the entry, comes to.
+        /// The archive's chain, extended by the entry.
         archive: Chain,
     },
-    /// It is no replication stream.
+    /// The bytes are not a replication stream.
     #[error("the stream can't be read: {0}")]
     Stream(#[from] StreamError),
 }
 
-/// See the module's head.
+/// The entries gathered so far for the next object.
 #[derive(Debug)]
 pub(crate) struct Gathering {
     start: Place,
-    /// Behind the last entry; a place between two groups only where [`Gathering::is_whole`].
+    /// The end of the last entry. It is a transaction boundary only if [`Gathering::is_whole`].
     here: Place,
     scanner: StreamScanner,
     captured: WallTime,
     entries: BytesMut,
-    /// Where the first of those begins that are still here.
+    /// The start of the first entry that is still in `entries`.
     held_from: Offset,
     bytes: usize,
 }
 
-/// What was gathered.
+/// The content of one finished object.
 #[derive(Debug)]
 pub(crate) struct Gathered {
     pub(crate) start: Place,
     pub(crate) end: Place,
-    /// The newest time that an entry was stamped with.
+    /// The latest capture time of any entry.
     pub(crate) captured: WallTime,
-    /// As [`format::seal_span`] takes them.
+    /// The entries, encoded for [`format::seal_span`].
     pub(crate) entries: Bytes,
 }
 
 impl Gathering {
-    /// Nothing yet, from `start` on; nothing before it was stamped later than `captured`.
+    /// Starts an empty object at `start`. `captured` is the latest capture time of all earlier entries.
     pub(crate) fn new(start: Place, captured: WallTime) -> Self {
         Gathering {
             start,
@@ -80,37 +80,37 @@ impl Gathering {
         }
     }
 
-    /// Bytes so far.
+    /// Returns the number of stream bytes gathered so far.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Behind the last entry.
+    /// Returns the end of the last entry.
     #[cfg(test)]
     pub(crate) fn here(&self) -> Place {
         self.here
     }
 
-    /// Whether there is something, and it ends between two groups.
+    /// Whether some bytes are gathered and they end at a transaction boundary.
     pub(crate) fn is_whole(&self) -> bool {
         self.bytes > 0 && self.scanner.at_boundary()
     }
 
-    /// Whether more than `bytes_max` is held, and a transaction goes on behind it: then all of it has to go ahead.
+    /// Whether the held entries have reached `bytes_max` in the middle of a transaction. They must then be written out as a piece.
     pub(crate) fn overflows(&self, bytes_max: usize) -> bool {
         self.entries.len() >= bytes_max && !self.scanner.at_boundary()
     }
 
-    /// Lets go what is held: where it begins, and the entries as [`format::seal_piece`] takes them. It goes on behind them.
+    /// Removes the held entries, and returns their start and their encoding for [`format::seal_piece`]. Gathering continues after them.
     pub(crate) fn take(&mut self) -> (Offset, Bytes) {
         let from = std::mem::replace(&mut self.held_from, self.here.at);
         (from, std::mem::take(&mut self.entries).freeze())
     }
 
-    /// Takes the next entry.
+    /// Adds the next entry.
     ///
     /// # Errors
-    /// [`GatherError`]: all that was gathered is of no use then.
+    /// When the entry does not continue the stream or can't be parsed. Everything gathered must then be discarded.
     pub(crate) fn push(&mut self, entry: &TailedEntry) -> Result<(), GatherError> {
         let before = self.here;
         if entry.start != before.at {
@@ -158,7 +158,7 @@ impl Gathering {
         Ok(())
     }
 
-    /// All of it, if it is whole; the entries that were not taken before.
+    /// Finishes the object, which must end at a transaction boundary. The result omits the entries that were already taken.
     pub(crate) fn finish(self) -> Gathered {
         debug_assert!(self.is_whole(), "an object ends between two groups");
         Gathered {

@@ -1,10 +1,10 @@
-//! How much of the past an archive has to have. Pure.
+//! Decides how much history an archive must keep. This module is pure.
 
 use redoubt_types::{Base, Offset, WallTime};
 use std::time::Duration;
 
-/// Where everything begins that any moment of the last `keep` needs: at the newest base that is older than all of them. As long as there
-/// is none, at the very beginning. A clock that steps back keeps more.
+/// Returns the offset from which the archive must be kept to restore any moment of the last `keep`. That is the offset of the newest base
+/// older than this period, or zero if there is no such base. If the clock steps back, more is kept.
 pub(crate) fn needed_from<'a>(
     bases: impl Iterator<Item = &'a Base>,
     keep: Duration,
@@ -22,7 +22,7 @@ mod tests {
 
     #[test]
     fn what_a_kept_moment_needs_is_kept() {
-        // Captured at as many milliseconds as their offsets.
+        // Each base's capture time in milliseconds equals its offset.
         let bases = [base(100), base(200), base(300)];
         let from = |now| needed_from(bases.iter(), Duration::from_millis(50), WallTime::from_ms(now)).get();
         assert_eq!(from(149), 0, "a moment at 99 is wanted");

@@ -1,11 +1,10 @@
-//! Archives: the journal's stream and its bases in an object store, from where any moment can be restored when no journal node is left.
+//! Keeps the journal's stream and bases in an object store, so that any moment can be restored even if all journal nodes are lost.
 //!
-//! [`write()`] is one more reader of the journal, which puts down what it reads; [`serve`] makes what was put down a journal node again,
-//! one that can only be read; [`verify()`] tells whether it still is what was written. What the objects are is in `format` and
-//! docs/archive.md, which there are in `store`.
+//! [`write()`] reads the journal like any other reader and stores what it reads. [`serve`] presents an archive as a read-only journal node.
+//! [`verify()`] checks an archive for damage. The module `format` and docs/archive.md define the objects, and `store` names them.
 //!
-//! Invariants of absence: nothing here writes to a journal, and nothing is archived that a quorum had not committed. No object is ever
-//! changed. Two who write know nothing of each other.
+//! This crate never writes to a journal, and it archives only bytes that a quorum has committed. An object never changes. Concurrent
+//! writers know nothing of each other.
 
 mod contents;
 mod convert;

@@ -1,55 +1,56 @@
-//! What an archive is bounded by, with units and reasons.
+//! The archive's limits, with their units and reasons.
 
 use std::time::Duration;
 
-/// An object of the stream is written once it has so many bytes: large enough that an object store is asked seldom, small enough to be
-/// held in memory a few times over.
+/// The size at which an object of the stream is written. It is large enough to make requests rare, and small enough to hold a few objects
+/// in memory.
 pub const SPAN_BYTES: usize = 16 * 1024 * 1024;
-/// Or once its first entry has waited so long: what is lost with all journal nodes at once.
+/// The age of its first entry at which a smaller object is written. This much history is lost if all journal nodes are lost at once.
 pub const SPAN_AGE_MAX: Duration = Duration::from_secs(60);
-/// A transaction that is larger than so many objects of the stream is written in pieces of that size, so that none has to be held in memory.
+/// The size of a piece, in objects of the stream. A larger transaction is written in pieces, so that it is never in memory as a whole.
 pub(crate) const PIECE_SPANS: usize = 2;
-/// Bytes that are asked for to read a header: nearly all have less, and it is one request.
+/// The bytes requested to read a header. Nearly all headers are smaller, so one request is enough.
 pub(crate) const HEADER_BYTES: u64 = 16 * 1024;
-/// Bytes that one request reads at most. A request that breaks off is said again, a few times: so the whole may be as large as it likes.
+/// The most bytes that one request reads. Each request has its own few retries, so an object can have any size.
 pub(crate) const READ_BYTES: u64 = 16 * 1024 * 1024;
-/// Parts of an RDB on their way to the store, bytes each, or more for a large one. Stores want 5 MiB at least, and all of them alike.
+/// The size of each part of an RDB upload; a large RDB uses larger parts. Stores require parts of equal size and at least 5 MiB.
 pub(crate) const PART_BYTES: usize = 16 * 1024 * 1024;
-/// Parts of one RDB at most, of the 10,000 that stores take.
+/// The most parts of one RDB. Stores accept 10,000.
 pub(crate) const PARTS_MAX: u64 = 9_000;
-/// How many of them at once.
+/// The number of parts that are uploaded at the same time.
 pub(crate) const PARTS_AT_ONCE: usize = 2;
-/// How long a store may give nothing before a request is said again.
+/// How long a store may stay silent before a request is retried.
 pub(crate) const ANSWER_SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How long it may take over what it is sent, beside the time that the line needs.
+/// How long a store may take to accept an upload, in addition to the transfer time.
 pub(crate) const SENDING_MAX: Duration = Duration::from_secs(60);
-/// Bytes a second that the slowest line takes: a part has some ten minutes there.
+/// The slowest supported connection, in bytes per second. One part takes about ten minutes at this rate.
 pub(crate) const LINE_BYTES_MIN: usize = 32 * 1024;
-/// How long a request that broke off is said again: it is signed once, for a quarter of an hour.
+/// How long a failed request is retried. It is signed only once, and the signature is valid for 15 minutes.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(600);
-/// How often it is looked whether another replay archives to a store where only one may at a time. Longer than a report to the journal's nodes
-/// is remembered.
+/// The interval between checks for another replay, on a store that allows only one writer at a time. It is longer than the journal's nodes
+/// remember a report.
 pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(15);
-/// How long a base's next bytes are looked for among the journal's nodes.
+/// How long to try the journal's nodes for the next chunk of a base.
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
-/// Pause after something failed, the store or the journal.
+/// The pause after a failure of the store or the journal.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// How long nodes that do not answer are waited for before a gap is left where only they could have what is next. Short beside what
-/// journals keep (a day), which goes on being trimmed meanwhile.
+/// How long to wait for silent nodes before leaving a gap, when only they could still have the next bytes. It is short compared with a
+/// journal's retention (a day), because trimming continues meanwhile.
 pub(crate) const GAP_PATIENCE: Duration = Duration::from_secs(600);
-/// How long a quorum may take to say where the journal stands.
+/// How long a quorum may take to confirm the journal's position.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
-/// How often a reader looks for what was archived meanwhile.
+/// How often a reader checks for new objects.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How often bases are looked for that are not archived, and what is too old is removed.
+/// How often the writer archives new bases and removes expired objects.
 pub(crate) const BASES_EVERY: Duration = Duration::from_secs(10);
-/// How often it is told how far the archive is.
+/// How often the writer reports the archive's progress.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// Objects that a reader keeps: the one that is read, and the next. Two readers walk side by side in a restore, a third is slack.
+/// The number of fetched objects that stay cached: the current one, the next one and a spare. A restore has two readers at almost the same
+/// offset.
 pub(crate) const RECENT_OBJECTS: usize = 3;
-/// Objects that tails are in the middle of, for all tails together. More tails at different places take turns, and fetch objects again.
+/// The most objects that all tails together keep open. If more tails read at different places, they take turns and fetch objects again.
 pub(crate) const OPEN_OBJECTS: usize = 4;
-/// What a verification reads by itself at most, bytes a second: a terabyte in nine hours, and nobody notices.
+/// The highest read rate of a scheduled verification. It reads a terabyte in nine hours, and does not disturb other work.
 pub const VERIFY_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;
-/// Bytes in the pipe between a client and an archive that it reads as a node.
+/// The buffer size of the in-memory pipe between a client and an archive that is served as a node.
 pub(crate) const PIPE_BYTES: usize = 256 * 1024;

@@ -1,4 +1,4 @@
-//! Where an archive is, as people say it.
+//! Turns an archive's URL or path into an object store.
 
 use crate::limits::{ANSWER_SILENCE_MAX, LINE_BYTES_MIN, RETRY_MAX, SENDING_MAX};
 use crate::patient::Patient;
@@ -11,10 +11,11 @@ use object_store::{ClientOptions, ObjectStore, ObjectStoreScheme, RetryConfig, p
 use std::sync::Arc;
 use url::Url;
 
-/// What the names of the environment variables begin with that stores are set up by.
+/// The prefixes of the environment variables that configure stores.
 const VARIABLES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 
-/// A store of the cloud at a URL, set up by variables as its own tools are. A request has no limit on the whole, unless a variable sets one.
+/// Builds a cloud store for a URL, configured by the same variables as the vendor's tools. A request has no overall timeout unless a
+/// variable sets one.
 macro_rules! store {
     ($builder:ty, $url:expr, $variables:expr, $patient:expr) => {{
         let retry = RetryConfig {
@@ -38,17 +39,17 @@ macro_rules! store {
     }};
 }
 
-/// A store and a place in it.
+/// A store and a path in it.
 pub(crate) struct Located {
     pub(crate) store: Arc<dyn ObjectStore>,
     pub(crate) root: Path,
 }
 
 impl Located {
-    /// Reads `text`: a URL, or the path of a directory.
+    /// Parses `text`, which is a URL or the path of a directory.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// When `text` or the store's configuration is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let url = if text.contains("://") {
             Url::parse(text).map_err(|e| e.to_string())?
@@ -58,7 +59,7 @@ impl Located {
         };
         let (scheme, root) = ObjectStoreScheme::parse(&url).map_err(|e| e.to_string())?;
         if scheme == ObjectStoreScheme::Local {
-            // What is told as written must still be there after a power cut.
+            // A write that is reported as done must survive a power cut.
             let store = Arc::new(LocalFileSystem::new().with_fsync(true));
             return Ok(Located { store, root });
         }
@@ -77,17 +78,17 @@ impl Located {
     }
 }
 
-/// The store of the cloud at `url`, set up by `variables`.
+/// Builds the cloud store at `url`, configured by `variables`.
 ///
 /// # Errors
-/// What is wrong with them.
+/// When the URL or a variable is invalid.
 pub(crate) fn store_at(
     url: &Url,
     scheme: &ObjectStoreScheme,
     variables: Vec<(String, String)>,
     patient: Patient,
 ) -> Result<Arc<dyn ObjectStore>, String> {
-    // Fails when the process has one already, which then is used.
+    // This fails if the process already has a provider. That provider is then used.
     let _had = rustls::crypto::ring::default_provider().install_default();
     let store = match scheme {
         ObjectStoreScheme::AmazonS3 => store!(AmazonS3Builder, url, variables, patient),

@@ -1,7 +1,7 @@
-//! Requests to a store that may take as long as a slow line needs.
+//! Gives requests to a store as much time as a slow connection needs.
 //!
-//! One limit for all of them would be one on size and line: 16 MiB in 30 s is more than many a line has. So what is read may take any time as long as
-//! something comes, and what is sent has a limit by its size.
+//! A single timeout would limit the size and demand a minimum speed: many connections can't carry 16 MiB in 30 s. So a download may take
+//! any time while bytes keep arriving, and an upload's timeout depends on its size.
 
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -12,24 +12,24 @@ use redoubt_env::Env;
 use std::io;
 use std::time::Duration;
 
-/// A request that sends no more than this is one that asks, bytes.
+/// The largest request body that does not count as an upload.
 const ASKING_BYTES_MAX: usize = 32 * 1024;
 
-/// See the module's head.
+/// An HTTP connector whose timeouts allow for slow connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Patient {
-    /// How long the store may give nothing.
+    /// How long the store may stay silent.
     pub(crate) answer_max: Duration,
-    /// How long it may take over what is sent, beside the time that the line needs.
+    /// How long the store may take to accept an upload, in addition to the transfer time.
     pub(crate) sending_max: Duration,
-    /// Bytes a second that the slowest line takes.
+    /// The slowest supported connection, in bytes per second.
     pub(crate) line_min: usize,
 }
 
 impl HttpConnector for Patient {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let connector = ReqwestConnector::default();
-        // The client's own limit of silence counts while a request is sent, too: so it is for those only that have next to nothing to send.
+        // The client's read timeout also runs while a request is being sent. So it applies only to requests with a small body.
         let mut asking = options.clone();
         if asking.get_config_value(&ClientConfigKey::ReadTimeout).is_none() {
             asking = asking.with_read_timeout(self.answer_max);

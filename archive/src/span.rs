@@ -1,23 +1,23 @@
-//! What an archive's objects say of the stream that they hold.
+//! The headers of archive objects, which describe the part of the stream that each object holds.
 
 use redoubt_client::Session;
 use redoubt_types::{Base, Chain, ClusterId, Db, JournalName, Lineage, Offset, WallTime};
 
-/// A place between two groups of the stream.
+/// A position in the stream at a transaction boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Its offset.
     pub at: Offset,
-    /// Chain of the stream before it.
+    /// The chain of the stream up to this place.
     pub chain: Chain,
-    /// Groups before it.
+    /// The number of transactions before this place.
     pub groups: u64,
     /// The database selected there.
     pub db: Db,
 }
 
 impl Place {
-    /// Before the first byte.
+    /// The start of the stream.
     pub const BEGINNING: Place = Place {
         at: Offset::ZERO,
         chain: Chain::EMPTY,
@@ -25,7 +25,7 @@ impl Place {
         db: Db::new(0),
     };
 
-    /// Where `base` stands.
+    /// Returns the place of `base`.
     pub fn of(base: &Base) -> Self {
         Place {
             at: base.at(),
@@ -36,58 +36,58 @@ impl Place {
     }
 }
 
-/// Bytes of the stream that no object holds: the journal had been trimmed before they were archived.
+/// A range of the stream that no object holds, because the journal was trimmed before the range was archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The first that is missing.
+    /// The start of the missing range.
     pub from: Offset,
-    /// The first that is there again.
+    /// The offset at which the archive resumes.
     pub to: Offset,
 }
 
 impl Gap {
-    /// Whether nothing can be read on from `at`.
+    /// Whether the byte after `at` is missing.
     pub fn holds(&self, at: Offset) -> bool {
         self.from <= at && at < self.to
     }
 }
 
-/// What the header of an object says that holds a part of the stream. The newest one tells all that is known of the journal.
+/// The header of an object that holds a part of the stream. The newest header has everything that the archive knows about the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The cluster.
     pub cluster: ClusterId,
     /// The journal.
     pub journal: JournalName,
-    /// Before its first byte.
+    /// The place before the object's first byte.
     pub start: Place,
-    /// Behind its last one.
+    /// The place after the object's last byte.
     pub end: Place,
-    /// The newest time that an archived entry before the end was stamped with.
+    /// The latest capture time of any archived entry before the end.
     pub captured: WallTime,
-    /// As of the end.
+    /// The lineage at the end.
     pub lineage: Lineage,
-    /// The newest session record: what server the stream is for.
+    /// The newest session record, which names the server that the stream is for.
     pub session: Option<Session>,
-    /// All before the start, oldest first.
+    /// All gaps before the start, oldest first.
     pub gaps: Vec<Gap>,
-    /// Where its entries lie, if they are too many for one object: in order, without a gap.
+    /// The pieces that hold the entries, if they are too large for one object. The pieces are in order and contiguous.
     pub pieces: Vec<Piece>,
 }
 
 impl Span {
-    /// The piece that holds what comes behind `at`, or the first; `None` when the entries lie behind the header.
+    /// Returns the piece that holds the byte after `at`, or else the first piece. Returns `None` if the span is not in pieces.
     pub(crate) fn piece(&self, at: Offset) -> Option<&Piece> {
         let holds = |piece: &&Piece| piece.start <= at;
         self.pieces.iter().rev().find(holds).or(self.pieces.first())
     }
 }
 
-/// An object with entries of a span that is too large for one.
+/// An object that holds some entries of a span that is too large for one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// Its name.
     pub name: String,
-    /// Where its first entry begins.
+    /// The start of its first entry.
     pub start: Offset,
 }

@@ -1,10 +1,10 @@
-//! Which objects there are, and what they are named.
+//! Names, lists, reads and writes the objects of an archive.
 //!
-//! An object of the stream is named by the offset where the archive ended when it was written. So each has exactly one name that can
-//! come next, and of all who write at once one gets it: there is one line of objects, whoever wrote which. A base's manifest is written
-//! once its RDB is there, so that half a base is never seen.
+//! An object of the stream is named by the offset at which the archive ended when the object was written. So the next object has only one
+//! possible name, and only one of several concurrent writers can create it. The objects therefore form one sequence, whichever writers
+//! wrote them. A base's manifest is written after its RDB, so a partial base is never visible.
 //!
-//! Knows nothing of the journal.
+//! This module knows nothing about the journal.
 
 mod find;
 
@@ -25,10 +25,10 @@ use std::sync::Arc;
 /// Why an archive can't be read or written. Cheap to clone.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// It can't be understood where the archive is.
+    /// The archive's location is invalid.
     #[error("{url:?} is no place for an archive: {why}")]
     Url {
-        /// What was said.
+        /// The URL as given, without credentials.
         url: String,
         /// What is wrong with it.
         why: String,
@@ -36,12 +36,12 @@ pub enum ArchiveError {
     /// The store failed.
     #[error("can't {doing}: {source}")]
     Store {
-        /// Verb and object.
+        /// The failed operation, as verb and object.
         doing: String,
-        /// What it said.
+        /// The store's error.
         source: Arc<object_store::Error>,
     },
-    /// An object is not what it should be.
+    /// An object is damaged or invalid.
     #[error("{object}: {source}")]
     Object {
         /// Its name in the store.
@@ -52,18 +52,18 @@ pub enum ArchiveError {
     /// Nothing is archived there.
     #[error("there is no archive at {0}")]
     Nothing(String),
-    /// Nobody said which.
+    /// Several clusters have an archive there, and none was chosen.
     #[error("there are archives of several clusters, say which one (--cluster): {0}")]
     Several(String),
 }
 
 impl ArchiveError {
-    /// Whether the object is not there.
+    /// Whether the object does not exist.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, ArchiveError::Store { source, .. } if matches!(**source, object_store::Error::NotFound { .. }))
     }
 
-    /// Whether it says that something is damaged, and not that the store failed.
+    /// Whether the error means a damaged or missing object, as opposed to a failure of the store.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(self, ArchiveError::Object { .. }) || self.is_not_found()
     }
@@ -85,17 +85,17 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// The archives at `url`: `s3://bucket/path`, `gs://bucket/path`, `az://container/path`, with the usual environment variables, or a
-    /// directory, `file:///path` or just its path. Does no I/O.
+    /// Returns the archives at `url`, without doing any I/O. The URL is `s3://bucket/path`, `gs://bucket/path` or `az://container/path`,
+    /// configured by the usual environment variables. A directory is `file:///path` or a plain path.
     ///
     /// # Errors
-    /// [`ArchiveError::Url`].
+    /// [`ArchiveError::Url`] when the URL or the store's configuration is invalid.
     pub fn at(url: &str) -> Result<Self, ArchiveError> {
         let Located { store, root } = Located::parse(url).map_err(|why| ArchiveError::Url {
             url: redact(url),
             why: redact(&why),
         })?;
-        // The URL also tells archives apart, and Azure's name the container before an `@`.
+        // Redact only if there is a secret: the URL also identifies the archive, and an Azure URL names the container before an `@`.
         let has_secret =
             url::Url::parse(url).is_ok_and(|url| url.password().is_some() || url.query().is_some());
         Ok(Archive {
@@ -105,7 +105,7 @@ impl Archive {
         })
     }
 
-    /// The archives in a store that a test set up.
+    /// Returns the archives in a store that a test has set up.
     #[cfg(test)]
     pub(crate) fn within(store: Arc<dyn ObjectStore>) -> Self {
         Archive {
@@ -115,12 +115,12 @@ impl Archive {
         }
     }
 
-    /// Where it is, as it was said, without credentials.
+    /// Returns the URL as given, without credentials.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The archive of one journal, whether there is anything yet or not.
+    /// Returns the archive of one journal, which may still be empty.
     pub fn of(&self, cluster: ClusterId, journal: &JournalName) -> Shelf {
         let of = self.root.clone().join(cluster.to_string()).join(journal.as_str());
         Shelf {
@@ -140,25 +140,25 @@ pub struct Shelf {
     spans: Path,
     pieces: Path,
     bases: Path,
-    /// An object that nobody can make twice, where the store keeps to that.
+    /// The object that tests whether the store refuses to create an object twice.
     once: Path,
 }
 
-/// Whether an object may take the place of one of its name.
+/// Whether a write may replace an existing object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Put {
-    /// It is made only if there is none.
+    /// Creates the object only if it does not exist.
     Once,
-    /// It does. Only for who writes alone, to a store that knows nothing else.
+    /// Replaces an existing object. Only for a single writer, on a store that has no conditional writes.
     Over,
 }
 
-/// What the name of a base's manifest ends with, and of its RDB.
+/// The name suffixes of a base's manifest and of its RDB.
 const MANIFEST: &str = ".base";
 const RDB: &str = ".rdb";
 
 impl Shelf {
-    /// What is said when there is nothing.
+    /// Returns the error for an empty archive.
     pub(crate) fn nothing(&self) -> ArchiveError {
         ArchiveError::Nothing(self.spans.to_string())
     }
@@ -172,7 +172,7 @@ impl Shelf {
         self.bases.clone().join(name)
     }
 
-    /// The names of the stream's objects, or of those behind `after`.
+    /// Lists the names of the stream's objects. With `after`, it lists only later names.
     pub(crate) async fn spans(&self, after: Option<Offset>) -> Result<BTreeSet<Offset>, ArchiveError> {
         let listed = match after {
             None => self.store.list(Some(&self.spans)),
@@ -188,7 +188,7 @@ impl Shelf {
             .map_err(failed(format!("list {}", self.spans)))
     }
 
-    /// The header of an object.
+    /// Reads the header of an object.
     pub(crate) async fn span(&self, name: Offset) -> Result<Span, ArchiveError> {
         let path = self.span_path(name);
         let mut wanted = HEADER_BYTES;
@@ -196,7 +196,7 @@ impl Shelf {
             let bytes = self.store.get_range(&path, 0..wanted).await;
             let bytes = bytes.map_err(failed(format!("read {path}")))?;
             match format::span_of(&bytes) {
-                // Asked for once more only if there may be more than came.
+                // Read again only if the object may be longer than the bytes received.
                 Err(FormatError::Short { wanted: more, .. }) if bytes.len() as u64 == wanted => {
                     wanted = more as u64;
                 }
@@ -205,7 +205,7 @@ impl Shelf {
         }
     }
 
-    /// An object: all of it, or if it is in pieces its header and the piece that holds what comes behind `at`.
+    /// Reads a whole object. If it is in pieces, reads its header and the piece that holds the byte after `at`.
     pub(crate) async fn stretch(&self, name: Offset, at: Offset) -> Result<Stretch, ArchiveError> {
         let path = self.span_path(name);
         let stretch = format::open_span(&self.all(&path).await?).map_err(|source| self.bad(&path, source))?;
@@ -230,7 +230,8 @@ impl Shelf {
         Ok(all.freeze())
     }
 
-    /// The bytes of an object from `from` on, cut as they come. No request reads more than [`READ_BYTES`], so none takes long enough to be given up.
+    /// Streams an object from byte `from`, in chunks as they arrive. Each request reads at most [`READ_BYTES`], so that none takes long
+    /// enough to be abandoned.
     fn chunks(&self, path: Path, from: u64) -> BoxStream<'static, Result<Bytes, ArchiveError>> {
         let store = self.store.clone();
         let requests = stream::try_unfold(Some(from), move |from| {
@@ -245,7 +246,7 @@ impl Shelf {
                 };
                 let read = match store.get_opts(&path, options).await {
                     Ok(read) => read,
-                    // An object that lost all of its bytes has no first one, which is an error to stores, and damage to us.
+                    // A store refuses a range request on an empty object. Return no bytes, so that the caller reports damage.
                     Err(_) if from == 0 && store.head(&path).await.is_ok_and(|of| of.size == 0) => {
                         return Ok(None);
                     }
@@ -268,7 +269,7 @@ impl Shelf {
         }
     }
 
-    /// Writes an object; unless there is one of that name, if it is to be made [`Put::Once`]: `false` then, and it stays as it is.
+    /// Writes an object. With [`Put::Once`], it returns `false` and changes nothing if the object exists.
     pub(crate) async fn put_span(
         &self,
         name: Offset,
@@ -291,19 +292,19 @@ impl Shelf {
         }
     }
 
-    /// Whether the store makes an object [`Put::Once`], or takes that for any other write: asked of it with an object that is there.
+    /// Whether the store honours [`Put::Once`]. Finds out by trying to create an object that already exists.
     pub(crate) async fn can_put_once(&self) -> Result<bool, ArchiveError> {
         let object = [Bytes::from_static(
             b"Whoever archives here makes sure that this can't be written twice.\n",
         )];
         if self.put(&self.once, &object, Put::Once).await.is_err() {
-            // Some stores refuse the condition itself, and take all other writes.
+            // Some stores refuse conditional writes but accept all others.
             return self.put(&self.once, &object, Put::Over).await.map(|_| false);
         }
         Ok(!self.put(&self.once, &object, Put::Once).await?)
     }
 
-    /// Writes a piece of the span `name`, whose first entry begins at `start`. `writer` is who writes it, and no other time.
+    /// Writes a piece of the span `name`, whose first entry begins at `start`. `writer` is unique to this attempt to write the span.
     pub(crate) async fn put_piece(
         &self,
         name: Offset,
@@ -320,12 +321,12 @@ impl Shelf {
         Ok(piece)
     }
 
-    /// The names of the pieces of spans from `first` on, by the name of the span that they are of, or were to be.
+    /// Lists the pieces of the spans from `first` on, grouped by span name. Includes pieces whose span was never written.
     pub(crate) async fn pieces(
         &self,
         first: Offset,
     ) -> Result<BTreeMap<Offset, BTreeSet<String>>, ArchiveError> {
-        // Whatever the piece: more follows in its name.
+        // A piece's name is longer than this prefix, so the listing includes all pieces of `first`.
         let before = self.pieces.clone().join(format!("{:020}", first.get()));
         let listed: Vec<_> = self
             .store
@@ -354,13 +355,13 @@ impl Shelf {
 
     async fn remove(&self, path: Path) -> Result<(), ArchiveError> {
         match self.store.delete(&path).await {
-            // Somebody else removes too.
+            // Another writer may have removed it.
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(e) => Err(failed(format!("remove {path}"))(e)),
         }
     }
 
-    /// The names of whole bases, and of RDBs that have no manifest: of uploads that are under way, or came to nothing.
+    /// Lists the complete bases, and the RDBs that have no manifest. The latter belong to uploads that are running or have failed.
     pub(crate) async fn base_names(&self) -> Result<(BTreeSet<BaseName>, BTreeSet<BaseName>), ArchiveError> {
         let listed: Vec<_> = self
             .store
@@ -379,7 +380,7 @@ impl Shelf {
         Ok((whole, alone))
     }
 
-    /// A base's manifest.
+    /// Reads a base's manifest.
     pub(crate) async fn base(&self, name: &BaseName) -> Result<Base, ArchiveError> {
         let path = self.base_path(name, MANIFEST);
         let base = format::open_base(&self.all(&path).await?).map_err(|source| self.bad(&path, source))?;
@@ -390,17 +391,17 @@ impl Shelf {
         Ok(base)
     }
 
-    /// The bytes of a base's RDB from `from` on, cut as they come. Nothing says yet whether they are as the manifest says.
+    /// Streams a base's RDB from byte `from`, in chunks as they arrive. Does not check the bytes against the manifest.
     ///
     /// # Errors
-    /// [`ArchiveError`], also when the archive has no such base.
+    /// When the store fails, or the archive has no such base.
     pub async fn rdb(
         &self,
         name: &BaseName,
         from: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ArchiveError>>, ArchiveError> {
         let mut chunks = self.chunks(self.base_path(name, RDB), from);
-        // Whether it is there at all.
+        // Read the first chunk now, to find out whether the RDB exists.
         let first = chunks.try_next().await?;
         Ok(stream::iter(first.map(Ok)).chain(chunks).boxed())
     }
@@ -408,7 +409,7 @@ impl Shelf {
     /// Writes a base: its RDB, then its manifest.
     ///
     /// # Errors
-    /// `Err(Ok(_))` is that of `rdb`. There is no manifest then.
+    /// `Err(Ok(_))` when `rdb` fails; no manifest is written then. `Err(Err(_))` when the store fails.
     pub(crate) async fn put_base<E>(
         &self,
         base: &Base,
@@ -427,7 +428,7 @@ impl Shelf {
                     upload.put(bytes);
                 }
                 Err(e) => {
-                    // Parts that can't be removed either are for the store's own rules to clear.
+                    // If the abort fails too, the store's lifecycle rules must remove the uploaded parts.
                     let _left = upload.abort().await;
                     return Err(Ok(e));
                 }
@@ -440,7 +441,7 @@ impl Shelf {
         put.map(drop).map_err(|e| Err(failed(format!("write {path}"))(e)))
     }
 
-    /// Removes a base: its manifest first, so that nobody begins to read what is going.
+    /// Removes a base. The manifest goes first, so that no reader starts on an RDB that is being removed.
     pub(crate) async fn remove_base(&self, name: &BaseName) -> Result<(), ArchiveError> {
         self.remove(self.base_path(name, MANIFEST)).await?;
         self.remove(self.base_path(name, RDB)).await

@@ -1,4 +1,4 @@
-//! Archives of a journal that is itself read from an archive: every part takes part, and no process is needed.
+//! Tests that archive a journal which is itself served from an archive. They cover the whole crate and need no other process.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -35,7 +35,7 @@ fn replid() -> ReplId {
     ReplId::from_random([5; 20])
 }
 
-/// The manifest of a base that says nothing true of any stream.
+/// Returns a base manifest with made-up values that match no stream.
 pub(crate) fn base(at: u64) -> Base {
     Base {
         name: BaseName {
@@ -55,7 +55,7 @@ pub(crate) fn base(at: u64) -> Base {
     }
 }
 
-/// A header from one offset to another.
+/// Returns a header for the range from `start` to `end`.
 pub(crate) fn span(start: u64, end: u64) -> Span {
     let place = |at| Place {
         at: Offset::new(at),
@@ -86,7 +86,8 @@ fn command(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// The stream from its beginning on, a group for each of `seed`: some in one entry, some cut in pieces, some of which select a database.
+/// Returns a stream from offset 0, with one transaction for each item of `seed`. Some transactions share an entry, some are split into
+/// fragments, and some select a database.
 pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
     let mut payloads: Vec<Vec<u8>> = Vec::new();
     for (i, (kind, len)) in seed.iter().enumerate() {
@@ -118,7 +119,7 @@ pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
             chain_end: chain,
             epoch: Epoch::FIRST,
             replid: replid(),
-            // Counted anew by whoever archives it.
+            // The archive's writer computes these fields again.
             first_txid: Txid::FIRST,
             groups: 0,
             db: Db::new(0),
@@ -130,7 +131,7 @@ pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
     payloads.into_iter().map(entry).collect()
 }
 
-/// What makes an object of `entries`.
+/// Returns the header and the encoded entries of an object that holds `entries`.
 pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
     let mut gathering = Gathering::new(Place::BEGINNING, WallTime::default());
     for entry in entries {
@@ -146,7 +147,7 @@ pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
     (span, gathered.entries)
 }
 
-/// An archive in a directory of its own that holds `seed` in one object.
+/// Creates an archive in a temporary directory, with the stream of `seed` in one object.
 async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, Shelf) {
     let (dir, shelf) = empty();
     let (span, entries) = gathered(&entries(seed));
@@ -178,7 +179,7 @@ fn client(env: &Env) -> Client {
     Client::new(env.clone(), config)
 }
 
-/// All of the stream from `from` on.
+/// Reads the stream from `from` to its end.
 async fn read(client: &Client, from: Offset) -> Result<Vec<u8>, TailError> {
     let (mut tail, mut bytes) = (client.tail(from, false), Vec::new());
     loop {
@@ -240,19 +241,19 @@ async fn writers_that_race_make_one_line_of_objects() {
 
 #[tokio::test]
 async fn a_transaction_that_is_too_large_for_one_object_is_written_in_pieces() {
-    // Some of the groups are several times as large, in entries of 100 bytes.
+    // Some transactions are several times larger than an object, and come in entries of 100 bytes.
     let found = race(60).await;
     assert!(found.spans > 100, "{found:?}");
 }
 
-/// Has three writers make an archive of objects with some `bytes_max` each, and compares it with what they read.
+/// Runs three writers on one archive with objects of about `bytes_max`, and compares the archive with their source.
 async fn race(bytes_max: usize) -> Verified {
     let seed = seed(400);
     let (_dir, shelf) = source(&seed).await;
     let env = serve(&Env::real(), shelf).await.unwrap();
     let journal = client(&env).describe(SOON).await.unwrap();
     let (dir, copy) = empty();
-    // Of a writer that was killed.
+    // A piece left by a writer that was killed.
     let left = (Offset::ZERO, Bytes::from_static(b"x"));
     copy.put_piece(Offset::ZERO, 7, left).await.unwrap();
     let config = |name: &str| ArchiveConfig {
@@ -283,7 +284,7 @@ async fn race(bytes_max: usize) -> Verified {
         (found.beginning, found.end),
         (Offset::ZERO, journal.position.tail)
     );
-    // Who begins anew removes what nothing came of.
+    // A new writer removes the orphaned pieces.
     let _writer = env.spawn(write(env.clone(), client(&env), archive(&dir), config("d")));
     let mut named = Vec::new();
     for name in copy.spans(None).await.unwrap() {
@@ -310,7 +311,7 @@ async fn race(bytes_max: usize) -> Verified {
         }
     };
     tokio::time::timeout(SOON, swept).await.unwrap();
-    // What is read from the copy is what was written, from wherever it is read, and ends in the same place.
+    // The copy has the same end as the source, and returns the same bytes from any offset.
     let again = serve(&Env::real(), copy).await.unwrap();
     let position = client(&again).describe(SOON).await.unwrap().position;
     assert_eq!(position, journal.position);
@@ -322,12 +323,12 @@ async fn race(bytes_max: usize) -> Verified {
     found
 }
 
-/// An RDB as it comes.
+/// Returns `rdb` as a stream.
 fn given(rdb: Bytes) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
     stream::iter([Ok(rdb)])
 }
 
-/// `entries` in objects of some 3,000 bytes each.
+/// Splits `entries` into objects of about 3,000 bytes each.
 fn objects(entries: &[TailedEntry]) -> Vec<(Span, Bytes)> {
     let mut objects = Vec::new();
     let mut gathering = Gathering::new(Place::BEGINNING, WallTime::default());
@@ -348,7 +349,7 @@ fn objects(entries: &[TailedEntry]) -> Vec<(Span, Bytes)> {
     objects
 }
 
-/// The base of an empty dataset at `place`, and its RDB.
+/// Returns the base of an empty dataset at `place`, and its RDB.
 fn base_at(place: &Place) -> (Base, Bytes) {
     let rdb = Bytes::from_static(empty_rdb());
     let mut reader = RdbReader::new();
@@ -385,7 +386,7 @@ async fn what_the_journal_trimmed_meanwhile_is_a_gap_that_is_told() {
     };
     let (copied_to, copy) = empty();
     let base = base_at(&third.0.start);
-    // The journal as it was when archiving ended, and as it is when it begins again.
+    // First the journal before archiving stops, then the trimmed journal when archiving resumes.
     for (object, base) in [(first, None), (third, Some(base))] {
         let (_dir, shelf) = empty();
         let sealed = format::seal_span(&object.0, object.1.clone());
@@ -435,7 +436,7 @@ async fn what_is_damaged_missing_or_lies_is_found() {
     let (dir, shelf) = source(&seed).await;
     let found = whole(&shelf).await;
     assert_eq!((found.spans, found.bases), (1, 0));
-    // A base whose RDB is none, and that says something else of its place than the stream.
+    // A base whose RDB is invalid and whose place disagrees with the stream.
     let lying = Base {
         name: BaseName {
             at: found.end,
@@ -449,7 +450,7 @@ async fn what_is_damaged_missing_or_lies_is_found() {
     assert_eq!(found.damage.len(), 2, "{found:?}");
     shelf.remove_base(&lying.name).await.unwrap();
     whole(&shelf).await;
-    // An object that another one should lie before.
+    // An object whose predecessor is missing.
     let (span, entries) = gathered(&entries(&seed));
     let far = Offset::new(found.end.get() + 1000);
     assert!(
@@ -461,7 +462,7 @@ async fn what_is_damaged_missing_or_lies_is_found() {
     let found = verify(&Env::real(), &shelf, None, |_| ()).await.unwrap();
     assert!(found.damage[0].contains("goes on only at"), "{found:?}");
     shelf.remove_span(far).await.unwrap();
-    // A single bit.
+    // A single flipped bit.
     let object = walk(dir.path()).pop().unwrap();
     let mut bytes = std::fs::read(&object).unwrap();
     let middle = bytes.len() / 2;
@@ -476,7 +477,7 @@ async fn what_is_damaged_missing_or_lies_is_found() {
     assert!(matches!(read, Err(TailError::DamagedEverywhere(_))), "{read:?}");
 }
 
-/// All files below `dir`.
+/// Returns all files below `dir`.
 fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
     entries

@@ -1,7 +1,10 @@
-//! Whether an archive still holds what was written.
+//! Checks an archive for damage.
 //!
-//! Reads all of it: each object's checksum; that the stream goes on from object to object, byte by byte, and is counted right; that each
-//! base stands where the stream says the same of its place as it does itself; and that its RDB is what its manifest says.
+//! It reads the whole archive and checks that:
+//! - each object's checksum matches;
+//! - the stream continues from object to object without missing a byte, and its counts are right;
+//! - each base agrees with the stream about its place;
+//! - each RDB matches its manifest.
 
 use crate::format::Stretch;
 use crate::span::{Gap, Place};
@@ -16,29 +19,29 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// What was found.
+/// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// Bytes that were read.
+    /// The number of bytes read.
     pub bytes: u64,
-    /// Objects of the stream.
+    /// The number of stream objects.
     pub spans: u64,
-    /// Bases.
+    /// The number of bases.
     pub bases: u64,
-    /// Where the stream begins that it holds.
+    /// The start of the archived stream.
     pub beginning: Offset,
-    /// Where it ends.
+    /// The end of the archived stream.
     pub end: Offset,
-    /// What it never had.
+    /// The ranges that were never archived.
     pub gaps: Vec<Gap>,
-    /// What is wrong, a sentence each.
+    /// One sentence for each problem found.
     pub damage: Vec<String>,
 }
 
-/// Reads all of the archive, no faster than `rate` bytes a second; `told` hears of how many bytes were read so far.
+/// Verifies the whole archive, reading at most `rate` bytes per second. Calls `told` with the number of bytes read so far.
 ///
 /// # Errors
-/// When the store fails: it is not known then whether the archive is whole.
+/// When the store fails. It is then unknown whether the archive is intact.
 pub async fn verify(
     env: &Env,
     shelf: &Shelf,
@@ -66,12 +69,12 @@ struct Check<F> {
     pace: Pace<F>,
     shelf: Shelf,
     found: Verified,
-    /// Bases whose manifests can be read, by where they stand; of one that the stream came by, what it says there.
+    /// The bases with readable manifests, by offset.
     bases: BTreeMap<Offset, Vec<Base>>,
 }
 
 impl<F: FnMut(u64) + Send> Check<F> {
-    /// Something is damaged, or the store failed.
+    /// Records `error` if it means damage, and returns it if the store failed.
     fn damaged(&mut self, error: ArchiveError) -> Result<(), ArchiveError> {
         if !error.is_damage() {
             return Err(error);
@@ -92,7 +95,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
 
     async fn stream(&mut self) -> Result<(), ArchiveError> {
         let names: Vec<Offset> = self.shelf.spans(None).await?.into_iter().collect();
-        // Where the last object ended, if it could be read.
+        // The end of the previous object, if it could be read.
         let mut here: Option<Place> = None;
         for (i, name) in names.iter().enumerate() {
             if let Some(here) = here.filter(|here| here.at != *name) {
@@ -101,7 +104,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
             }
             let stretch = match self.shelf.stretch(*name, *name).await {
                 Ok(stretch) => stretch,
-                // What is too old may be removed meanwhile.
+                // A writer may have removed an expired object since the listing.
                 Err(e) if e.is_not_found() && self.is_gone(*name).await? => continue,
                 Err(e) => {
                     self.damaged(e)?;
@@ -130,12 +133,12 @@ impl<F: FnMut(u64) + Send> Check<F> {
             here = Some(span.end);
             (self.found.end, self.found.gaps) = (span.end.at, span.gaps);
         }
-        // What is ahead of the stream is of use once it comes there.
+        // A base past the end of the stream is unusable until the stream reaches it.
         self.bases.retain(|at, _| *at <= self.found.end);
         Ok(())
     }
 
-    /// Whether an object was removed for its age: then it is not in the midst of others.
+    /// Whether an object was removed because it expired. In that case no older object remains.
     async fn is_gone(&self, name: Offset) -> Result<bool, ArchiveError> {
         Ok(self
             .shelf
@@ -145,7 +148,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
             .is_some_and(|first| *first > name))
     }
 
-    /// What is wrong with an object, all of its pieces included, of which one is read at a time; `first` is what was read of it so far.
+    /// Checks an object and its pieces, one piece at a time, and returns the problem if there is one. `first` is the part already read.
     async fn span(&mut self, name: Offset, first: Stretch) -> Result<Option<String>, ArchiveError> {
         let (start, end, is_in_pieces) = (first.span.start, first.span.end, !first.span.pieces.is_empty());
         self.compare(&start);
@@ -155,7 +158,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
             if let Err(what) = self.follow(&stretch, &mut here, &mut scanner) {
                 return Ok(Some(what));
             }
-            // Not held while it waits.
+            // Free the memory before waiting.
             drop(stretch);
             self.found.bytes += here.at.since(from).unwrap_or(0);
             self.pace.keep(self.found.bytes).await;
@@ -173,7 +176,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
         Ok((!is_whole).then(|| format!("it ends at {here:?}, and its header says {end:?}")))
     }
 
-    /// Follows the stream from `here` on through the entries of an object, and compares the bases that it comes by with it.
+    /// Advances `here` through the entries of an object, and compares each base on the way with the stream.
     fn follow(
         &mut self,
         stretch: &Stretch,
@@ -226,7 +229,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
         Ok(())
     }
 
-    /// What is wrong with a base's RDB.
+    /// Checks a base's RDB, and returns the problem if there is one.
     async fn rdb(&mut self, base: &Base) -> Result<Option<String>, ArchiveError> {
         let mut chunks = self.shelf.rdb(&base.name, 0).await?;
         let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
@@ -258,7 +261,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
     }
 }
 
-/// Compares what bases say of the stream with the stream.
+/// Records damage for each base at this offset that disagrees with the stream's `place`.
 fn compare(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, place: &Place) {
     for base in bases.get(&place.at).into_iter().flatten() {
         let says = Place::of(base);
@@ -271,7 +274,7 @@ fn compare(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, place:
     }
 }
 
-/// Whether `entry` is what comes next behind `here`, and what is said of it is so.
+/// Checks that `entry` continues the stream at `here`, and that its metadata and checksum are right.
 fn continues<'a>(
     entry: &'a v1::TailEntry,
     here: &Place,
@@ -303,7 +306,7 @@ fn continues<'a>(
     Ok(has)
 }
 
-/// No faster than so many bytes a second.
+/// Limits the read rate and reports progress.
 struct Pace<F> {
     env: Env,
     begun: BootTime,
@@ -312,7 +315,7 @@ struct Pace<F> {
 }
 
 impl<F: FnMut(u64)> Pace<F> {
-    /// Waits until `bytes` may have been read.
+    /// Reports `bytes` as the total read, and waits until the rate allows that total.
     async fn keep(&mut self, bytes: u64) {
         (self.told)(bytes);
         if let Some(rate) = self.rate {

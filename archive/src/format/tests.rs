@@ -42,7 +42,7 @@ proptest! {
         let (span, _, object) = object(&seed);
         let len = len.index(object.len());
         prop_assert!(open_span(&object.slice(..len)).is_err());
-        // A header can be read by itself, and says what it takes.
+        // The header can be decoded alone. If it is cut short, the error says how many bytes are needed.
         match span_of(&object[..len]) {
             Ok(read) => prop_assert_eq!(read, span),
             Err(FormatError::Short { len: had, wanted }) => prop_assert!(had == len && wanted > len),
@@ -70,7 +70,7 @@ fn what_is_something_else_is_told_as_that() {
     assert_eq!(open_base(&newer.into()), Err(FormatError::Version(2)));
 }
 
-/// What lies in archives must be read by every later version: these are the bytes of the documentation's table.
+/// Every later version must read existing archives. The expected bytes follow the table in the documentation.
 #[test]
 fn the_bytes_are_those_that_are_documented() {
     let object = whole(&seal_base(&base(77)));
@@ -87,7 +87,7 @@ fn crc(bytes: &[u8]) -> u32 {
     payload_crc(bytes)
 }
 
-/// Objects as the first version wrote them, which lie in archives.
+/// Existing archives hold objects that the first version wrote.
 #[test]
 fn what_the_first_version_wrote_is_read() {
     let golden = |name: &str| -> Bytes {

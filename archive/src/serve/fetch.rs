@@ -1,7 +1,7 @@
-//! Objects on their way from the store.
+//! Downloads objects from the store in the background.
 //!
-//! A reader that waits too long for one gives its connection up and comes again, as it would leave a node that is silent. What it waited
-//! for goes on coming meanwhile; so a slow line makes it late, and no more. Readers that walk side by side share what they read.
+//! A reader that waits too long for an object reconnects, as it does when a node is silent. The download continues meanwhile, so a slow
+//! connection only delays the reader. Readers at almost the same offset share downloads.
 
 use crate::format::Stretch;
 use crate::limits::RECENT_OBJECTS;
@@ -13,17 +13,17 @@ use redoubt_types::Offset;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// An object, once it is there. `None` when reading it panicked.
+/// A download that yields an object, or `None` if its task panicked.
 pub(super) type Fetched = Shared<BoxFuture<'static, Option<Result<Arc<Stretch>, ArchiveError>>>>;
 
-/// An object by its name, and the place in the stream that is wanted of it: it may be in pieces.
+/// An object's name and the wanted offset in it. The offset selects the piece if the object is in pieces.
 pub(super) type Wanted = (Offset, Offset);
 
-/// See the module's head.
+/// Starts downloads and caches the most recent ones.
 pub(super) struct Fetcher {
     env: Env,
     shelf: Shelf,
-    /// The one that was asked for last is last.
+    /// The most recently requested download is at the back.
     recent: Mutex<VecDeque<(Wanted, Fetched)>>,
 }
 
@@ -36,12 +36,12 @@ impl Fetcher {
         }
     }
 
-    /// What holds the wanted place, which is read unless it was lately.
+    /// Returns the download for `wanted`, and starts it unless it is cached.
     pub(super) fn fetch(&self, wanted: Wanted) -> Fetched {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let had = recent.iter().position(|(of, _)| *of == wanted);
         let had = had.and_then(|i| recent.remove(i));
-        // What failed is tried again.
+        // A failed download is started again.
         let good = |fetched: &Fetched| !matches!(fetched.peek(), Some(None | Some(Err(_))));
         let fetched = match had {
             Some((_, fetched)) if good(&fetched) => fetched,

@@ -1,7 +1,7 @@
-//! An archive as a journal node that can only be read.
+//! Serves an archive as a read-only journal node.
 //!
-//! Whatever works with a journal works with an archive: it is given an environment in whose network [`ENDPOINT`] is a node. No socket is
-//! opened for that, so nobody else on the machine can read along.
+//! Any reader of a journal can read an archive: it gets an environment whose network has a node at [`ENDPOINT`]. No socket is opened, so no
+//! other process on the machine can read the data.
 
 mod fetch;
 mod open;
@@ -20,13 +20,13 @@ use redoubt_env::net::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The address of the node that an archive is read at.
+/// The address of the node that serves the archive.
 pub const ENDPOINT: &str = "archive:1";
 
-/// What all readers of an archive share.
+/// The state that all readers of an archive share.
 struct View {
     env: Env,
-    /// As of the last look.
+    /// The contents at the last listing.
     known: watch::Receiver<Arc<Contents>>,
     fetcher: Fetcher,
     open: OpenObjects<Stretch>,
@@ -39,11 +39,10 @@ impl View {
     }
 }
 
-/// The environment in which the archive is the journal node at [`ENDPOINT`], and everything else as in `env`. What is archived later is
-/// seen after a while.
+/// Returns a copy of `env` in which the archive is the journal node at [`ENDPOINT`]. Objects that are archived later appear after a delay.
 ///
 /// # Errors
-/// When there is nothing in the archive, or it can't be read.
+/// When the archive is empty or can't be read.
 pub fn serve(env: &Env, shelf: Shelf) -> BoxFuture<'_, Result<Env, ArchiveError>> {
     Box::pin(serve_shelf(env, shelf))
 }

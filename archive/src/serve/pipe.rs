@@ -1,4 +1,4 @@
-//! A network in which one address leads into this process.
+//! A network in which one address connects to a server inside this process.
 
 use super::ENDPOINT;
 use super::service::ArchiveService;
@@ -19,12 +19,12 @@ use tonic::transport::Server;
 /// Connections that the server has not accepted yet.
 const CONNECTIONS_AHEAD: usize = 16;
 
-/// See the module's head. The server ends with it.
+/// A network that connects the archive's address to an in-process server, and passes on all other addresses. Dropping it stops the server.
 pub(super) struct Pipe {
     below: Arc<dyn Net>,
     connections: mpsc::Sender<DuplexStream>,
     _server: Task<()>,
-    /// Whatever the server needs to go on.
+    /// The task that keeps the server's list of objects up to date.
     _looking: Task<()>,
 }
 

@@ -1,4 +1,4 @@
-//! `redoubt.v1.Journal` out of an archive: what is read is answered, what would change something is refused.
+//! Implements `redoubt.v1.Journal` for an archive. It answers reads and refuses all changes.
 
 use super::View;
 use super::tail::{Tailed, not_read, tail};
@@ -22,12 +22,12 @@ pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal
     }
 }
 
-/// What is said to whoever wants to change something.
+/// Returns the refusal for any request that would change the journal.
 fn only_read() -> v1::Refusal {
     refusal(Reason::Invalid, "this is an archive: it can only be read")
 }
 
-/// See the module's head.
+/// The read-only journal service of one archive.
 pub(super) struct ArchiveService {
     view: Arc<View>,
 }
@@ -37,7 +37,7 @@ impl ArchiveService {
         ArchiveService { view: Arc::new(view) }
     }
 
-    /// Refuses what was meant for another cluster or journal.
+    /// Refuses a request that is meant for another cluster or journal.
     fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         let known = self.view.known();
         let journal = if journal.is_empty() {
@@ -73,7 +73,7 @@ impl ArchiveService {
                 groups: end.groups,
                 db: end.db.get(),
             }),
-            // Only what a quorum had committed is archived, and nothing else is served here.
+            // The archive holds only bytes that a quorum has committed.
             confirmed: true,
             lineage: lineage_to(&last.lineage),
             writer: Some(v1::Writer {
@@ -88,7 +88,7 @@ impl ArchiveService {
     }
 }
 
-/// The RDB of a base from a byte on, in chunks as nodes send them.
+/// Reads a base's RDB from a given byte, in chunks of the size that nodes send.
 struct Rdb {
     chunks: BoxStream<'static, Result<Bytes, ArchiveError>>,
     held: BytesMut,
@@ -114,7 +114,7 @@ impl Rdb {
         })
     }
 
-    /// The next chunk; `None` behind the last.
+    /// Returns the next chunk, or `None` at the end.
     async fn next(&mut self) -> Result<Option<v1::BaseChunk>, v1::Refusal> {
         while self.held.len() < BASE_CHUNK_BYTES {
             match self.chunks.next().await {
@@ -217,7 +217,7 @@ impl Journal for ArchiveService {
         }))
     }
 
-    /// There is nobody to show it to.
+    /// Ignores the report, because nobody reads reports from an archive.
     async fn report_replicas(
         &self,
         _: Request<v1::ReportReplicasRequest>,

@@ -1,4 +1,4 @@
-//! The stream out of an archive, as a journal node gives it.
+//! Serves the archived stream in the same events as a journal node.
 
 use super::View;
 use super::fetch::{Fetched, Wanted};
@@ -20,7 +20,8 @@ fn response(event: Event) -> Result<v1::TailResponse, Status> {
     Ok(v1::TailResponse { event: Some(event) })
 }
 
-/// The stream from the entry on that holds the byte behind `from`; with `follow` also what is archived later.
+/// Streams entries, starting with the entry that holds the byte after `from`. With `follow`, it also streams entries that are archived
+/// later.
 pub(super) fn tail(view: Arc<View>, from: Offset, follow: bool) -> Tailed {
     let known = view.known();
     let tail = known.last.end.at;
@@ -66,23 +67,23 @@ pub(super) fn tail(view: Arc<View>, from: Offset, follow: bool) -> Tailed {
         .boxed()
 }
 
-/// One reader's place.
+/// One reader's position.
 struct Cursor {
     view: Arc<View>,
     at: Offset,
-    /// Steps of the lineage that were told.
+    /// The number of lineage steps that the reader has received.
     replids: usize,
-    /// For a reader that does not follow: where it ends.
+    /// The offset at which the stream ends, if the reader does not follow.
     until: Option<Offset>,
-    /// The object that is read, and the next entry in it.
+    /// The object that is being read, and the index of its next entry.
     open: Option<(Weak<Stretch>, usize)>,
     coming: Option<(Wanted, Fetched)>,
-    /// Where the reader was told that there is no more.
+    /// The offset of the last mark, which told the reader that it is at the end.
     marked: Option<Offset>,
 }
 
 impl Cursor {
-    /// The next event; `None` at the end.
+    /// Returns the next event, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Event>, v1::Refusal> {
         loop {
             let known = self.view.known();
@@ -99,7 +100,7 @@ impl Cursor {
                 return Ok(Some(Event::Entry(entry)));
             }
             if self.at >= known.last.end.at {
-                // At once, and again as a sign of life: as a node does whose journal is idle.
+                // Send a mark at once, and repeat it as a heartbeat, like a node whose journal is idle.
                 if self.marked.replace(self.at) == Some(self.at) {
                     self.view.env.sleep(TAIL_MARK_EVERY).await;
                     if self.at < self.view.known().last.end.at {
@@ -112,14 +113,14 @@ impl Cursor {
                 })));
             }
             if !self.fetch().await? {
-                // A sign of life, which says nothing new: the reader was told all of the lineage.
+                // Repeat the first lineage step as a heartbeat. The reader already has it, so it changes nothing.
                 let first = known.last.lineage.steps().next().map(lineage_step);
                 return Ok(first.map(Event::Lineage));
             }
         }
     }
 
-    /// The next entry of the object that is open.
+    /// Returns the next entry of the open object.
     fn entry(&mut self) -> Option<v1::TailEntry> {
         let (kept, next) = self.open.as_mut()?;
         let stretch = self.view.open.read(kept);
@@ -135,7 +136,7 @@ impl Cursor {
         None
     }
 
-    /// Opens the object that goes on from here. `false` if it takes its time.
+    /// Opens the object that continues from the reader's position. Returns `false` if it is still being downloaded.
     async fn fetch(&mut self) -> Result<bool, v1::Refusal> {
         let known = self.view.known();
         let missing = |what: String| refusal(Reason::Damaged, what);
@@ -171,7 +172,7 @@ impl Cursor {
                 self.at
             )));
         }
-        // The next one comes while this one is read.
+        // Prefetch the next piece or object.
         if end < stretch.span.end.at {
             drop(self.view.fetcher.fetch((wanted.0, end)));
         } else if known.spans.contains(&end) {
@@ -182,7 +183,7 @@ impl Cursor {
     }
 }
 
-/// Damage stays; a store that fails may answer later.
+/// Converts a read error to a refusal. Damage is permanent, but a store that fails may answer later.
 pub(super) fn not_read(e: &ArchiveError) -> v1::Refusal {
     let reason = if e.is_damage() {
         Reason::Damaged

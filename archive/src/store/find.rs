@@ -6,14 +6,14 @@ use object_store::path::Path;
 use redoubt_types::{ClusterId, JournalName};
 use std::collections::BTreeSet;
 
-/// Listings that run at the same time.
+/// The most listings that run at the same time.
 const LISTINGS_MAX: usize = 16;
 
 impl Archive {
-    /// The archive of `journal` of the only cluster that there is one of, or of `cluster`.
+    /// Returns the archive of `journal` in `cluster`. Without `cluster`, it looks for the only cluster that has archived this journal.
     ///
     /// # Errors
-    /// [`ArchiveError`], also when there is none.
+    /// When the store fails, or the search finds no cluster or several.
     pub async fn find(
         &self,
         cluster: Option<ClusterId>,
@@ -33,7 +33,7 @@ impl Archive {
         }
     }
 
-    /// The clusters that have archived a journal of this name. Every named journal has its own cluster id.
+    /// Returns the clusters that have archived a journal of this name. Every named journal has its own cluster id.
     async fn clusters_of(&self, journal: &JournalName) -> Result<Vec<ClusterId>, ArchiveError> {
         let listings = self.clusters().await?.into_iter().map(|cluster| async move {
             let of = self.root.clone().join(cluster.to_string());

@@ -1,4 +1,4 @@
-//! A store on loopback that speaks as much of S3 as an object takes, and is as slow or as careless as a test wants it to be.
+//! A mock store on loopback that implements enough of S3 to write and read an object. A test can make it slow or faulty.
 
 use super::{Put, SOON, cluster, entries, gathered, seed};
 use crate::locate::store_at;
@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// How the store is.
+/// The behaviour of the mock store.
 #[derive(Clone, Copy, Debug)]
 struct Ways {
-    /// Bytes a second that it takes and gives.
+    /// The upload and download rate, in bytes per second.
     rate: usize,
-    /// It takes no more of an object than so many bytes.
+    /// The store stops reading an upload after this many bytes.
     taken_max: usize,
     condition: Condition,
 }
 
-/// What it does about `If-None-Match`.
+/// How the store treats `If-None-Match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
     Kept,
@@ -38,16 +38,16 @@ const GOOD: Ways = Ways {
     condition: Condition::Kept,
 };
 
-/// Bytes that it takes or gives at a time.
+/// The bytes that the store reads or writes at a time.
 const CHUNK: usize = 64 * 1024;
 
 type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// An archive in a store with these ways, for whoever gives a silent one up after `patience`, and counts on a line that takes `line_min` bytes a
-/// second.
+/// Starts a mock store and returns an archive in it. The client times out after `patience` of silence, and expects at least `line_min`
+/// bytes per second.
 async fn store(ways: Ways, patience: Duration, line_min: usize) -> Shelf {
     let socket = TcpSocket::new_v4().unwrap();
-    // What is taken is taken by the store, and not by the operating system ahead of it.
+    // A small buffer keeps the operating system from accepting bytes ahead of the store.
     socket.set_recv_buffer_size(CHUNK as u32).unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(16).unwrap();
@@ -83,7 +83,7 @@ async fn pace(ways: Ways, bytes: usize) {
     }
 }
 
-/// Answers one request after the other; ends with the connection.
+/// Answers requests in order until the connection closes.
 async fn serve(conn: TcpStream, objects: Objects, ways: Ways) -> Option<()> {
     let mut conn = BufReader::new(conn);
     loop {
@@ -147,7 +147,7 @@ async fn serve(conn: TcpStream, objects: Objects, ways: Ways) -> Option<()> {
     }
 }
 
-/// What an object of the stream may be; nobody looks into it here.
+/// Returns a large object with invalid content.
 fn large() -> [Bytes; 2] {
     [vec![7; 9 << 20].into(), vec![8; 9 << 20].into()]
 }
@@ -163,7 +163,7 @@ async fn a_request_may_take_as_long_as_its_line_needs() {
     assert!(shelf.put_span(Offset::ZERO, &large(), Put::Once).await.unwrap());
     assert!(begun.elapsed() > patience, "it was too quick to show anything");
     let begun = Instant::now();
-    // It is none, which is found out once all of it was read, by more than one request.
+    // The object is invalid. The reader finds that out only after it has read all of it, in several requests.
     let read = tokio::time::timeout(SOON, shelf.stretch(Offset::ZERO, Offset::ZERO))
         .await
         .unwrap();

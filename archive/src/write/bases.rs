@@ -1,4 +1,4 @@
-//! Bases into an archive, and what is too old out of it.
+//! Copies bases into an archive, and removes expired objects from it.
 
 use super::State;
 use crate::keep::needed_from;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Why not all is as it should be.
+/// Why copying bases or removing objects failed.
 #[derive(Debug, thiserror::Error)]
 enum CareError {
     #[error(transparent)]
@@ -22,20 +22,20 @@ enum CareError {
     Journal(#[from] ClientError),
 }
 
-/// What is known of the archive's bases.
+/// The state of the task that maintains the archive's bases.
 struct Care {
     env: Env,
     client: Client,
     shelf: Shelf,
     keep: Option<Duration>,
     there: BTreeMap<BaseName, Base>,
-    /// It was looked at once.
+    /// Whether the archive's bases have been listed yet.
     listed: bool,
-    /// What is before was removed.
+    /// The objects before this offset have been removed.
     removed_to: Offset,
 }
 
-/// Archives each base that the journal's nodes hold, and removes what lies before all that is to be kept, for ever.
+/// Archives each base that the journal's nodes hold, and removes the objects that `keep` no longer needs. Runs for ever.
 pub(super) async fn care(
     env: Env,
     client: Client,
@@ -59,7 +59,7 @@ pub(super) async fn care(
         {
             tracing::warn!("the archive's bases: {e}");
         }
-        // Whether something came or not: it may be that a base did.
+        // Check again even if no object was written, because the journal may have a new base.
         let _came = env.timeout(BASES_EVERY, state.changed()).await;
     }
 }
@@ -67,7 +67,7 @@ pub(super) async fn care(
 impl Care {
     async fn look(&mut self, last: &Span) -> Result<(), CareError> {
         let (held, _) = self.client.bases().await?;
-        // One that the stream has not come to yet would be of no use, nor one that it does not go on from.
+        // A base is useless until the archived stream has reached it, or if it lies in a gap.
         let missing = |base: &&Base| !self.there.contains_key(&base.name) && is_reached(base, last);
         let missing: Vec<_> = held.iter().filter(missing).cloned().collect();
         if !missing.is_empty() || !self.listed {
@@ -123,7 +123,7 @@ impl Care {
         for name in whole.iter().chain(&alone).filter(|name| name.at < from) {
             self.shelf.remove_base(name).await?;
         }
-        // Each ends where the next one's name says. Oldest first: what is left after a crash is in one piece.
+        // Each object ends at the next object's name. Remove the oldest first, so that a crash leaves a contiguous stream.
         let spans: Vec<_> = self.shelf.spans(None).await?.into_iter().collect();
         let old = spans.windows(2).filter(|two| two[1] <= from);
         let mut removed = 0;
@@ -131,7 +131,7 @@ impl Care {
             self.shelf.remove_span(two[0]).await?;
             removed += 1;
         }
-        // Of spans that went; the next one still needs its own.
+        // Remove the pieces of the removed spans only. The first remaining span still needs its pieces.
         let stays = spans.windows(2).find(|two| two[1] > from).map(|two| two[0]);
         let Some(first) = stays.or(spans.last().copied()) else {
             return Ok(());

@@ -1,7 +1,8 @@
-//! The journal into an archive, for ever: the stream here, bases and what is too old in [`bases`], verification on a schedule.
+//! Copies the journal into an archive continuously. This module writes the stream and schedules verification. [`bases`] copies bases and
+//! removes expired objects.
 //!
-//! Any number of these may write at once and know nothing of each other: an object is made only if there is none of its name, and who
-//! finds that another one was faster goes on from the end of what won.
+//! Any number of writers may run at once without knowing of each other. An object is created only if its name is free. A writer that loses
+//! the race continues from the end of the winner's object.
 
 mod bases;
 mod next;
@@ -31,23 +32,23 @@ use tokio::sync::watch;
 /// How an archive is written.
 #[derive(Clone, Debug)]
 pub struct ArchiveConfig {
-    /// The journal's nodes, `host:port` each, as the client has them.
+    /// The journal's nodes as `host:port`, the same as the client's endpoints.
     pub endpoints: Vec<String>,
     /// The journal.
     pub journal: JournalName,
-    /// What `redoubt status` calls it.
+    /// The name that `redoubt status` shows for this writer.
     pub name: String,
-    /// An object is written once it has so many bytes of the stream.
+    /// An object is written once it has this many bytes of the stream.
     pub bytes_max: usize,
-    /// Or once its first entry has waited so long.
+    /// A smaller object is written once its first entry has waited this long.
     pub age_max: Duration,
-    /// Moments older than this need not be restorable; `None`: all are kept.
+    /// How far back restores must be possible. `None` keeps everything.
     pub keep: Option<Duration>,
-    /// How often all of it is verified; `None`: never.
+    /// How often the whole archive is verified. `None` means never.
     pub verify_every: Option<Duration>,
 }
 
-/// Why it can't go on for now.
+/// Why archiving is interrupted.
 #[derive(Debug, thiserror::Error)]
 enum WriteError {
     #[error(transparent)]
@@ -64,22 +65,22 @@ enum WriteError {
     Trimmed,
 }
 
-/// What `redoubt status` says of an archive that this replay leaves to another one.
+/// The state that `redoubt status` shows while this replay leaves the archive to another replay.
 const STANDBY: &str = "standby";
 
-/// How far it is.
+/// The writer's progress.
 #[derive(Clone, Debug, Default)]
 struct State {
     /// The newest object's header.
     last: Option<Span>,
-    /// Something is wrong, and said in the log.
+    /// Whether archiving is failing. The log has the reason.
     failing: bool,
-    /// Another replay archives there, or may.
+    /// Whether this writer waits because another replay may be writing the archive.
     standby: bool,
 }
 
-/// Archives the journal of `client` until the future is dropped. Whatever goes wrong is logged and tried again. Boxed, so that it is
-/// compiled here and nowhere else.
+/// Archives the journal of `client` until the future is dropped. Logs every failure and retries. The future is boxed so that only this
+/// crate compiles it.
 pub fn write(
     env: Env,
     client: Client,
@@ -142,15 +143,15 @@ struct Writer {
     cluster: ClusterId,
     config: ArchiveConfig,
     state: watch::Sender<State>,
-    /// The newest object that is known.
+    /// The name of the newest known object.
     newest: Option<Offset>,
-    /// Another one was faster last time.
+    /// Whether another writer won the race for the last object.
     second: bool,
-    /// Since when the nodes that answer lack what is to be archived next.
+    /// The time since which the responding nodes lack the next bytes to archive.
     trimmed: Option<BootTime>,
-    /// How objects are made, once it is known what the store does.
+    /// The write mode, once the store has been tested.
     put: Option<Put>,
-    /// Pieces that no object came of are removed up to here.
+    /// Orphaned pieces before this offset have been removed.
     swept: Offset,
 }
 
@@ -159,7 +160,7 @@ impl Writer {
         let mut told = String::new();
         loop {
             let Err(error) = self.write().await;
-            // Once per reason, not once per attempt.
+            // Log once per reason, not once per attempt.
             let text = error.to_string();
             if text != told || !self.state.borrow().failing {
                 tracing::error!("the journal is not archived for now: {text}");
@@ -179,7 +180,7 @@ impl Writer {
         }
     }
 
-    /// How objects are made in this store. Where it would overwrite them, this waits until no other replay archives there.
+    /// Returns the write mode for this store. If the store has no conditional writes, first waits until no other replay archives there.
     async fn how(&mut self) -> Result<Put, WriteError> {
         if let Some(put) = self.put {
             return Ok(put);
@@ -200,11 +201,11 @@ impl Writer {
         Ok(put)
     }
 
-    /// Waits until no other replay archives to the same place, as the journal's nodes have heard of it.
+    /// Waits until the journal's nodes report no other replay that archives to the same URL.
     async fn stand_by(&self) {
         let mut told = String::new();
         loop {
-            // Who begins now as well is heard of by then, and what somebody sent who ended has arrived.
+            // After this pause, a replay that started at the same time has reported, and the uploads of a stopped replay have arrived.
             self.env.sleep(STANDBY_PAUSE).await;
             let answers = self.client.status().await;
             let heard: Vec<_> = answers
@@ -229,7 +230,8 @@ impl Writer {
         }
     }
 
-    /// Removes pieces that no object came of: of who was killed, or was second. Those behind `end` may still be on their way.
+    /// Removes orphaned pieces, left by a writer that was killed or lost a race. Keeps the pieces from `end` on, because their span may
+    /// still be written.
     async fn sweep(&mut self, end: Offset) -> Result<(), WriteError> {
         for (name, mut pieces) in self.shelf.pieces(self.swept).await? {
             if name >= end {
@@ -248,7 +250,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Where the archive goes on.
+    /// Finds where the archive continues.
     async fn next(&mut self) -> Result<Next, WriteError> {
         if let Some(newest) = self.shelf.spans(self.newest).await?.last() {
             let last = self.shelf.span(*newest).await?;
@@ -257,12 +259,12 @@ impl Writer {
         }
         let mut next = self.choose().await?;
         if next.leaves_gap() {
-            // A gap is for ever: a node that is only away for a while may have what the others have not.
+            // A gap is permanent. A node that is briefly away may still have the bytes that the others have trimmed.
             let since = *self.trimmed.get_or_insert(self.env.now());
             if self.env.now().since(since) < GAP_PATIENCE && !self.all_answer().await {
                 return Err(WriteError::Trimmed);
             }
-            // One that was away when the journal was asked may have come back before all answered.
+            // Choose again: a node that missed the first request may have come back before all nodes responded.
             next = self.choose().await?;
         }
         if next.leaves_gap() {
@@ -289,7 +291,7 @@ impl Writer {
         answers.iter().all(Result::is_ok)
     }
 
-    /// Writes one object behind the other, until it finds that somebody else did.
+    /// Writes consecutive objects until another writer wins a race.
     async fn line(&mut self, mut next: Next, put: Put) -> Result<(), WriteError> {
         let mut tail = self.client.tail(next.start.at, true);
         loop {
@@ -297,14 +299,14 @@ impl Writer {
                 self.second = true;
                 return Ok(());
             };
-            // Asked before all of it is sent for nothing.
+            // Check first, to avoid uploading a whole object in vain.
             if !self.shelf.spans(self.newest).await?.is_empty()
                 || (put == Put::Over && self.is_lost().await?)
             {
                 self.second = true;
                 return Ok(());
             }
-            // The newest server that it is for, or the last that was heard of: it is for who restores.
+            // A restore needs to know which server the stream is for. Record the newest session, or else the last known one.
             let journal = self.client.describe(RPC_DEADLINE).await.ok();
             let Some(lineage) = tail.lineage() else {
                 continue;
@@ -335,7 +337,7 @@ impl Writer {
         }
     }
 
-    /// Whether another one has overwritten the newest object, which is looked for anew then.
+    /// Whether another writer has overwritten the newest object. If so, the next listing looks for the newest object again.
     async fn is_lost(&mut self) -> Result<bool, WriteError> {
         let last = self.state.borrow().last.clone();
         let Some((newest, last)) = self.newest.zip(last) else {
@@ -348,11 +350,11 @@ impl Writer {
         Ok(is_lost)
     }
 
-    /// Makes an object, unless there is one of its name.
+    /// Writes an object. Returns `false` if the store refused it because it exists.
     async fn make(&self, name: Offset, object: &[Bytes], put: Put) -> Result<bool, WriteError> {
         loop {
             match self.shelf.put_span(name, object, put).await {
-                // It may arrive all the same, later, and take the place of what is there then: so that must be the same.
+                // The failed write may still arrive later and replace the object. So the retry must write the same bytes.
                 Err(e) if put == Put::Over => {
                     tracing::error!("the journal is not archived for now: {e}");
                     self.state.send_modify(|state| state.failing = true);
@@ -363,7 +365,8 @@ impl Writer {
         }
     }
 
-    /// Waits until there is enough for an object. What is too large for one is written in pieces meanwhile; `None` if another one was faster then.
+    /// Gathers enough entries for an object, and writes oversized content as pieces on the way. Returns `None` if another writer wins
+    /// meanwhile.
     async fn gather(
         &self,
         tail: &mut Tailer,
@@ -371,7 +374,7 @@ impl Writer {
     ) -> Result<Option<(Gathered, Vec<Piece>)>, WriteError> {
         let (mut bytes_max, mut age_max) = (self.config.bytes_max, self.config.age_max);
         if self.second {
-            // Leaves it to the other one, for as long as that does it.
+            // Raise the limits, so that the other writer keeps winning for as long as it runs.
             bytes_max += bytes_max / 4;
             age_max += age_max / 4;
         }
@@ -410,9 +413,9 @@ impl Writer {
     }
 }
 
-/// Reads all of it again and again, and tells the log what came of it.
+/// Verifies the whole archive periodically and logs the result.
 async fn verify_often(env: Env, shelf: Shelf, every: Duration) {
-    // The first time early on: a replay that is started again each day would never come to it.
+    // Start early. Otherwise a replay that restarts every day would never verify.
     env.sleep(every / 24).await;
     loop {
         match verify(&env, &shelf, NonZeroU64::new(VERIFY_BYTES_PER_SECOND), |_| ()).await {
@@ -433,7 +436,7 @@ async fn verify_often(env: Env, shelf: Shelf, every: Duration) {
     }
 }
 
-/// Has `redoubt status` list the archive with the replicas.
+/// Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas.
 async fn report(env: Env, client: Client, name: String, url: String, state: watch::Receiver<State>) {
     loop {
         env.sleep(REPORT_EVERY).await;
@@ -444,7 +447,7 @@ async fn report(env: Env, client: Client, name: String, url: String, state: watc
         } = state.borrow().clone();
         let (at, replid, gaps) = match last {
             Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
-            // Nothing is there yet, and there is a reason that people should see.
+            // The archive is still empty, and the status should show why.
             None if failing || standby => match client.describe(RPC_DEADLINE).await {
                 Ok(journal) => (Offset::ZERO, journal.lineage.last().replid, 0),
                 Err(_) => continue,

@@ -1,24 +1,24 @@
-//! Where the archive goes on. Pure.
+//! Decides where the archive continues. This module is pure.
 
 use crate::span::{Gap, Place, Span};
 use redoubt_client::Session;
 use redoubt_types::{Base, Offset, WallTime};
 
-/// What is known of the next object before anything is in it.
+/// The values of the next object that are known before it has any entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Next {
-    /// Where the archive ends: its name.
+    /// The object's name, which is the current end of the archive.
     pub(super) name: Offset,
-    /// Where it begins: there, unless the journal has nothing from there on any more.
+    /// The object's start. It is at `name`, unless the journal has been trimmed past that offset.
     pub(super) start: Place,
-    /// The newest time that an archived entry was stamped with.
+    /// The latest capture time of any archived entry.
     pub(super) captured: WallTime,
     pub(super) session: Option<Session>,
     pub(super) gaps: Vec<Gap>,
 }
 
 impl Next {
-    /// The one behind `last`.
+    /// Returns the object that directly follows `last`.
     pub(super) fn after(last: &Span) -> Self {
         Next {
             name: last.end.at,
@@ -29,16 +29,16 @@ impl Next {
         }
     }
 
-    /// The one behind `last`, the newest there is, of a journal that begins at `beginning` and whose nodes hold `bases`, oldest first.
-    /// `None` when the journal was trimmed and there is no base to begin from.
+    /// Chooses the object that follows `last`, the newest object. The journal begins at `beginning`, and its nodes hold `bases`, oldest
+    /// first. Returns `None` if the journal was trimmed and has no base to start from.
     pub(super) fn choose(last: Option<&Span>, beginning: Offset, bases: &[Base]) -> Option<Self> {
         let mut next = last.map_or_else(Next::first, Next::after);
         if next.start.at >= beginning {
             return Some(next);
         }
-        // As much as there is: everything from the oldest base on.
+        // Save as much as possible: start at the oldest usable base.
         let base = bases.iter().find(|base| base.at() >= beginning)?;
-        // An archive that begins late lacks nothing that it ever had.
+        // An empty archive that starts late has no gap.
         if last.is_some() {
             next.gaps.push(Gap {
                 from: next.start.at,
@@ -50,7 +50,7 @@ impl Next {
         Some(next)
     }
 
-    /// Whether something lies between the archive's end and this that will never be archived.
+    /// Whether the bytes between the archive's end and this object will never be archived.
     pub(super) fn leaves_gap(&self) -> bool {
         self.start.at != self.name
     }
@@ -88,7 +88,7 @@ mod tests {
         let last = span(0, 100);
         let bases = [base(90), base(150), base(200)];
         let next = Next::choose(Some(&last), Offset::new(120), &bases).unwrap();
-        // Its name is the one that comes next, whatever is in it: two who find different bases can't both write theirs.
+        // The name does not depend on the content. So two writers that find different bases can't both write their object.
         assert_eq!((next.name, next.start), (last.end.at, Place::of(&bases[1])));
         let gap = Gap {
             from: Offset::new(100),

@@ -1,11 +1,11 @@
-//! What may be written where an address is wanted, and what to say about everything else.
+//! Validates addresses, and suggests a correction for invalid ones.
 
 use std::net::Ipv6Addr;
 
-/// Takes `text` as the address of a journal node, `HOST:PORT`, without the blanks around it.
+/// Parses the `HOST:PORT` address of a journal node, ignoring surrounding whitespace.
 ///
 /// # Errors
-/// What to write instead.
+/// When `text` is not an address. The message says what to write instead.
 pub fn parse_address(text: &str) -> Result<String, String> {
     let text = refuse_url(text.trim())?;
     let no_address = || format!("{text:?} is no address; write HOST:PORT");
@@ -27,10 +27,10 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     Ok(text)
 }
 
-/// The same for one of a list, which may end in a comma: an empty text is no mistake, and a [`Client`](crate::Client) skips it.
+/// Parses one address of a list. The list may end in a comma, so an empty text is valid; a [`Client`](crate::Client) skips it.
 ///
 /// # Errors
-/// What to write instead.
+/// When `text` is neither empty nor an address. The message says what to write instead.
 pub fn parse_listed_address(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {
         return Ok(String::new());
@@ -38,16 +38,16 @@ pub fn parse_listed_address(text: &str) -> Result<String, String> {
     parse_address(text)
 }
 
-/// Takes `text` as it is, unless it is a URL.
+/// Returns `text` unchanged unless it is a URL.
 ///
 /// # Errors
-/// What to write instead: the URL's host and port.
+/// When `text` is a URL. The message suggests the URL's host and port.
 pub fn refuse_url(text: &str) -> Result<String, String> {
     let Some((scheme, rest)) = text.split_once("://") else {
         return Ok(text.to_owned());
     };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    // Before the @ there may be a password.
+    // Drop the part before the @, which may hold a password.
     let address = authority.rsplit('@').next().unwrap_or_default();
     let address = match address.rsplit_once(':') {
         _ if address.is_empty() => "HOST:PORT".to_owned(),

@@ -1,4 +1,4 @@
-//! Bases: read from whichever node holds one, given to a node, made the journal's.
+//! Downloads a base from any node that holds it, uploads a base to a node, and commits a base.
 
 use crate::client::{Answered, Client};
 use crate::error::{ClientError, WriterError};
@@ -18,20 +18,19 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// Chunks on their way to a node ahead of what it said that it has.
+/// The number of chunks that an upload queues for sending.
 const CHUNKS_AHEAD: usize = 8;
 
-/// The chunks of an RDB from a byte on, of at most [`redoubt_types::limits::BASE_CHUNK_BYTES`] each, as a caller reads them from
-/// wherever it has them, no faster than it wants them sent.
+/// The chunks of an RDB from a given byte, each at most [`redoubt_types::limits::BASE_CHUNK_BYTES`] long. The caller produces them, and so
+/// sets the upload rate.
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
 
-/// A base's RDB as it comes, in order, each chunk as its sender's checksum says. A node that fails is replaced by another one at the
-/// same byte.
+/// Downloads a base's RDB in order and verifies each chunk's checksum. If a node fails, it continues from another node at the same byte.
 pub struct BaseReader {
     client: Client,
     base: Base,
     at: u64,
-    /// Of all before `at`; `None` when reading did not begin at the first byte.
+    /// The checksum of all bytes before `at`. `None` if reading did not start at the first byte.
     checksum: Option<BaseChecksum>,
     hunt: Hunt,
     from: Option<(usize, Streaming<v1::GetBaseResponse>)>,
@@ -39,11 +38,11 @@ pub struct BaseReader {
 }
 
 impl BaseReader {
-    /// The next chunk; `None` behind the last one, when the whole RDB was read and is as its checksum says.
+    /// Returns the next chunk. Returns `None` after the last chunk, once the checksum of the whole RDB has matched.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when no node gave a byte within the deadline, [`ClientError::Refused`] when every node refused for
-    /// good or what came is not the base. Final.
+    /// [`ClientError::Unavailable`] when no node sent a byte within the deadline, or the whole RDB has the wrong checksum.
+    /// [`ClientError::Refused`] when every node refused permanently. Errors are final.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         if self.at == self.base.bytes {
             let expected = self.base.name.checksum;
@@ -83,7 +82,7 @@ impl BaseReader {
                     let gone = refused.scope() == Scope::Everywhere;
                     verdicts.refused(nodes, node, refused);
                     if !gone {
-                        // It answers, and will not answer otherwise soon: the others first.
+                        // The node is up but will refuse again for a while, so try the others first.
                         nodes.health().failed(node, client.inner.env.now());
                     }
                 }
@@ -144,8 +143,8 @@ impl BaseReader {
 }
 
 impl Client {
-    /// The RDB of `base` from byte `from` on; the end of what is read from its first byte on is verified. A chunk comes within
-    /// `deadline`, or the reader gives up.
+    /// Starts a download of the RDB of `base` at byte `from`. The whole RDB's checksum is verified only if `from` is 0. The reader gives up
+    /// if a chunk takes longer than `deadline`.
     pub fn read_base(&self, base: &Base, from: u64, deadline: Duration) -> BaseReader {
         BaseReader {
             client: self.clone(),
@@ -158,11 +157,11 @@ impl Client {
         }
     }
 
-    /// What moments of the past can be begun from: the bases that some node holds, oldest first, and the first offset that some node
-    /// has the stream from.
+    /// Returns the starting points for restores: the bases that any node holds, oldest first, and the lowest offset from which any node has
+    /// the stream.
     ///
     /// # Errors
-    /// [`ClientError`] of one of the nodes, when none answers.
+    /// When every node fails or refuses. The error is that of one node.
     pub async fn bases(&self) -> Result<(Vec<Base>, Offset), ClientError> {
         let nodes = &self.inner.nodes;
         let answers = join_all((0..nodes.len()).map(|node| async move {
@@ -203,12 +202,11 @@ impl Client {
         }
     }
 
-    /// Gives the node at `endpoint` what it lacks of `base`'s RDB; `open` is asked for its chunks from a byte on, once. When this
-    /// returns, the node has all of it on disk and its checksum was right. After a failure it may be called again, and goes on from
-    /// what the node has.
+    /// Uploads the missing part of `base`'s RDB to the node at `endpoint`. Calls `open` once, with the first byte that the node lacks. On
+    /// success, the node has the whole RDB on disk and has verified its checksum. After a failure, another call resumes the upload.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when the node does not answer, or the chunks can't be read, [`ClientError::Refused`] when it
+    /// [`ClientError::Unavailable`] when the node does not respond or the chunks can't be read. [`ClientError::Refused`] when the node
     /// refuses.
     pub async fn put_base(
         &self,
@@ -256,7 +254,7 @@ impl Client {
             let heard = self.inner.env.timeout(BASE_SILENCE_MAX, answers.message());
             let next = async {
                 match &mut chunks {
-                    // Nothing is left to send, or nothing is asked for yet.
+                    // All chunks are sent, or the node has not asked for any yet.
                     None => std::future::pending().await,
                     Some((_, chunks)) => {
                         let room = parts.reserve().await;
@@ -293,10 +291,10 @@ impl Client {
                                 bytes,
                             };
                             *from += chunk.bytes.len() as u64;
-                            // It has room: what was reserved above is free again.
+                            // This does not wait: the slot reserved above is free again.
                             send(put_base_request::Part::Chunk(chunk)).await;
                         }
-                        // The node has hung up: its last answer says why.
+                        // The node has closed the stream. Its last response says why.
                         Some(Ok(_)) => chunks = None,
                     }
                 }
@@ -304,11 +302,12 @@ impl Client {
         }
     }
 
-    /// Makes `base`, which a majority of the nodes hold, the journal's in the place of `previous`. Repeating it is answered as the
-    /// success it was.
+    /// Makes `base` the journal's base in place of `previous`. A majority of the nodes must hold it. Repeating a successful call succeeds
+    /// again.
     ///
     /// # Errors
-    /// [`WriterError::Refused`] when it can't be; after [`WriterError::Unavailable`] it may be the journal's all the same.
+    /// [`WriterError::Refused`] when the journal refuses the base. After [`WriterError::Unavailable`] the base may still have been
+    /// committed.
     pub async fn commit_base(
         &self,
         base: &Base,
@@ -319,11 +318,11 @@ impl Client {
         self.commit(base, previous, None, deadline).await
     }
 
-    /// Has a journal that holds nothing yet begin with `base`, the dataset of a server that served before; a majority of the nodes hold
-    /// it, and `epoch` is the writer's. Repeating it is answered as the success it was.
+    /// Starts an empty journal from `base`, the dataset of an existing server. A majority of the nodes must hold the base, and `epoch` must
+    /// be the writer's. Repeating a successful call succeeds again.
     ///
     /// # Errors
-    /// As of [`Client::commit_base`].
+    /// The same as for [`Client::commit_base`].
     pub async fn adopt_base(&self, base: &Base, epoch: Epoch, deadline: Duration) -> Result<(), WriterError> {
         self.commit(base, None, Some(epoch.get()), deadline).await
     }
@@ -351,12 +350,13 @@ impl Client {
         self.at_leader(deadline, ask).await.map(drop)
     }
 
-    /// Tells the leader that `replay` could fold, or how its fold goes, and what it has to do besides: `load`, the replicas that it
-    /// feeds. `differing` are replicas of others that it found to differ from the journal, to be told once. Returns whether it is this
-    /// replay's turn to fold.
+    /// Tells the leader that `replay` can compact, or how its compaction is going. Returns whether it is this replay's turn to compact.
+    ///
+    /// `load` is the number of replicas that the replay feeds. `differing` lists replicas of other replays that it found to differ from the
+    /// journal; report each only once.
     ///
     /// # Errors
-    /// As of [`Client::commit_base`].
+    /// When the leader refuses, or does not respond within `deadline`.
     pub async fn offer_fold(
         &self,
         replay: &str,
@@ -400,10 +400,10 @@ impl Client {
         self.at_leader(deadline, ask).await
     }
 
-    /// Asks for a fold now, whatever the journal's size.
+    /// Requests a compaction now, regardless of the journal's size.
     ///
     /// # Errors
-    /// As of [`Client::commit_base`].
+    /// When the leader refuses, or does not respond within `deadline`.
     pub async fn compact(&self, deadline: Duration) -> Result<(), WriterError> {
         let ask = |node, cluster_id, within| async move {
             let mut journal = self.inner.nodes.journal(node)?;

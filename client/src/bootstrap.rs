@@ -1,8 +1,8 @@
-//! Making a cluster of empty nodes (H6).
+//! Creates a cluster from empty nodes (H6).
 //!
-//! Promises: every node is handed the identical membership and first replid, whoever asks and however often it
-//! was cut midway; there is never a second cluster where one exists, and a node that lost its disk is not made
-//! a voter under its old name. That every node answers is required: an unreachable one may hold a cluster.
+//! Every node gets the same membership and first replid, whichever client runs the bootstrap and however often it is interrupted. A second
+//! cluster is never created where one exists. A node that lost its disk does not become a voter under its old name. Every node must
+//! respond, because an unreachable node may hold a cluster.
 
 use crate::client::Client;
 use crate::convert;
@@ -19,7 +19,7 @@ use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
 use redoubt_types::{BootTime, ClusterId, NodeId, ReplId};
 use std::time::Duration;
 
-/// What a cluster begins with; every first voter persists it before it may vote.
+/// The initial state of a cluster. Every first voter persists it before it may vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seed {
     cluster: ClusterId,
@@ -28,21 +28,21 @@ struct Seed {
     members: Vec<Member>,
 }
 
-/// What a node told of itself.
+/// One node's identity and seed, as it reported them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Found {
     identity: NodeIdentity,
     seed: Option<Seed>,
 }
 
-/// What is to be done.
+/// The action that bootstrap must take.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Plan {
-    /// All nodes are empty: a new cluster of these members.
+    /// All nodes are empty. Create a cluster of these members.
     Mint(Vec<Member>),
-    /// There is a cluster, perhaps not on all of its first voters yet: hand out what it began with again.
+    /// A cluster exists, but some of its first voters may lack the seed. Send the same seed again.
     Repeat(Seed),
-    /// There is a cluster on every node, and none remembers what it began with: nothing to do.
+    /// All nodes are in the cluster, and none has its seed. There is nothing to do.
     Nothing(ClusterId),
 }
 
@@ -62,7 +62,7 @@ fn member_of(identity: &NodeIdentity) -> Member {
     }
 }
 
-/// Decides from what *every* node told.
+/// Chooses the action. `found` must have the response of *every* node.
 fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
     let mut members: Vec<_> = found.iter().map(|f| member_of(&f.identity)).collect();
     members.sort_by_key(|m| m.node);
@@ -123,7 +123,7 @@ fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
 }
 
 fn found(i: &v1::IdentifyResponse) -> Result<Found, InvalidField> {
-    // The names go back to the nodes, and each node looks for its own.
+    // Keep the names unescaped: they are sent back to the nodes, and each node looks for its own name.
     let identity = NodeIdentity {
         name: i.name.clone(),
         ..convert::identity(i)?
@@ -146,12 +146,12 @@ fn found(i: &v1::IdentifyResponse) -> Result<Found, InvalidField> {
 }
 
 impl Client {
-    /// Makes a cluster of the configured nodes, or completes one whose making was cut midway: it may be called
-    /// again at any time. Returns the cluster's id.
+    /// Creates a cluster of the configured nodes, or completes an interrupted bootstrap. Returns the cluster's id. The call is safe to
+    /// repeat at any time.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when some node did not answer within `deadline`, [`ClientError::Refused`]
-    /// when the nodes are of different clusters, or an empty one is not among the cluster's first voters.
+    /// [`ClientError::Unavailable`] when a node did not respond within `deadline`. [`ClientError::Refused`] when the nodes belong to
+    /// different clusters, or an empty node is not among the cluster's first voters.
     pub async fn bootstrap(&self, deadline: Duration) -> Result<ClusterId, ClientError> {
         let until = self.inner.env.now().plus(deadline);
         loop {
@@ -180,8 +180,8 @@ impl Client {
                     self.inner.pin(seed.cluster)?;
                     return Ok(seed.cluster);
                 }
-                // The first node took somebody else's seed between question and answer: nobody took ours, so
-                // look again and complete theirs.
+                // The first node accepted another client's seed after we identified it. No node has our seed, so identify the nodes again
+                // and complete the other bootstrap.
                 Err((0, refused)) if minted && self.left(until).is_some() => {
                     tracing::warn!(
                         message = refused.message,
@@ -194,8 +194,8 @@ impl Client {
         }
     }
 
-    /// Hands the seed to its members, in the order of their ids: of two who mint at once only one gets past the
-    /// first node. Returns the refusal with how many nodes had taken the seed before it.
+    /// Sends the seed to its members in the order of their ids, so that only one of two concurrent bootstraps gets past the first node. A
+    /// refusal comes with the number of nodes that accepted the seed before it.
     async fn hand_out(
         &self,
         seed: &Seed,
@@ -208,7 +208,7 @@ impl Client {
             members: seed.members.iter().map(convert::member_to).collect(),
         };
         let of = |node: NodeId| found.iter().position(|f| f.identity.node == node);
-        // Members that are not configured are left to another call; later members need no seed.
+        // Members that are not configured need another call. Members that joined later need no seed.
         for (taken, node) in seed.members.iter().filter_map(|m| of(m.node)).enumerate() {
             let send = async |within| {
                 let mut cluster = self.inner.nodes.cluster(node)?;
@@ -233,7 +233,7 @@ impl Client {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Repeats a question to one node until it answers.
+    /// Repeats a request to one node until the node responds.
     async fn until_answered<T, F>(
         &self,
         node: usize,
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn h06_a_wiped_node_is_not_made_a_voter_again() {
         let seed = seed(7, &[1, 2, 3]);
-        // n3 under a new incarnation.
+        // n3 with a new node id.
         let refused = refusal(&[seeded(1, &seed), seeded(2, &seed), empty(13)], None);
         assert_eq!(refused.reason, Reason::NotBootstrapped);
         assert!(

@@ -1,6 +1,6 @@
-//! The journals of one set of nodes: create, delete, limit and list them.
+//! Creates, deletes and lists the journals of one set of nodes, and sets their quotas.
 //!
-//! The log of `default` records the catalog. A client of a named journal therefore asks through a new client of `default`.
+//! The log of `default` records the catalog. A client of a named journal therefore sends these requests through a new client of `default`.
 
 mod list;
 
@@ -24,12 +24,13 @@ use tonic::{Code, Response, Status};
 const ANSWER_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
 
 impl Client {
-    /// The journal that this client reads and writes.
+    /// Returns the name of the journal that this client reads and writes.
     pub fn journal(&self) -> &JournalName {
         &self.inner.name
     }
 
-    /// A new client of `journal` on the same nodes, with its own connections. It accepts the first cluster id that a quorum confirms.
+    /// Returns a new client of `journal` on the same nodes, with its own connections. It accepts the first cluster id that a quorum
+    /// confirms.
     #[must_use]
     pub fn of_journal(&self, journal: &JournalName) -> Client {
         let nodes = &self.inner.nodes;
@@ -41,7 +42,7 @@ impl Client {
         Client::new(self.inner.env.clone(), config)
     }
 
-    /// Explains a final refusal that means that this client's named journal is not there. `None` for all other refusals.
+    /// Explains a final refusal which means that this client's named journal does not exist. Returns `None` for all other refusals.
     pub fn why_gone(&self, reason: Reason) -> Option<String> {
         let name = Some(self.journal()).filter(|name| !name.is_default())?;
         match (reason, self.inner.cluster.get()) {
@@ -62,7 +63,7 @@ impl Client {
     /// once [`Client::describe`] succeeds for it.
     ///
     /// # Errors
-    /// See [`WriterError`]. The call is safe to repeat.
+    /// When the leader refuses, or does not respond within `deadline`. The call is safe to repeat.
     pub async fn create_journal(
         &self,
         journal: &JournalName,
@@ -88,7 +89,8 @@ impl Client {
     /// Deletes the journal with this name and [`ListedJournal::number`], and all its data.
     ///
     /// # Errors
-    /// See [`WriterError`]. The call is safe to repeat: it never deletes a later journal of the same name.
+    /// When the leader refuses, or does not respond within `deadline`. The call is safe to repeat: it never deletes a later journal of the
+    /// same name.
     pub async fn delete_journal(
         &self,
         journal: &JournalName,
@@ -114,7 +116,7 @@ impl Client {
     /// Replaces both limits of a journal.
     ///
     /// # Errors
-    /// See [`WriterError`]. The call is safe to repeat.
+    /// When the leader refuses, or does not respond within `deadline`. The call is safe to repeat.
     pub async fn set_quota(
         &self,
         journal: &JournalName,
@@ -135,11 +137,11 @@ impl Client {
         client.at_leader_within(ANSWER_DEADLINE, deadline, ask).await
     }
 
-    /// Lists the journals that the caller may read, merged from the answers of all members. It asks again until a quorum confirms the
-    /// list, and returns an unconfirmed one after `deadline`. With a zero `deadline` it asks once.
+    /// Lists the journals that the caller may read, merged from the responses of all members. It asks again until a quorum confirms the
+    /// list, and returns an unconfirmed list after `deadline`. With a zero `deadline` it asks once.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when no node answers, [`ClientError::Refused`] when the nodes refuse for good.
+    /// [`ClientError::Unavailable`] when no node responds. [`ClientError::Refused`] when the nodes refuse permanently.
     pub async fn journals(&self, deadline: Duration) -> Result<JournalList, ClientError> {
         let client = self.of_default();
         let until = self.inner.env.now().plus(deadline);
@@ -229,7 +231,7 @@ impl Client {
         }
     }
 
-    /// Awaits one answer of the Catalog service. `None` means that the node's version lacks the service.
+    /// Awaits one response of the Catalog service. `None` means that the node's version lacks the service.
     async fn if_supported<T>(
         &self,
         within: Duration,
@@ -245,7 +247,7 @@ impl Client {
     }
 }
 
-/// Interprets the answer to a change of the catalog.
+/// Interprets the response to a change of the catalog.
 fn changed<T>(answer: Option<(Option<v1::Refusal>, T)>) -> Answered<T> {
     match answer {
         Some((None, done)) => Answered::Done(done),

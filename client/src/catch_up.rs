@@ -10,7 +10,7 @@ use std::time::Duration;
 /// A replica acknowledges its offset once a second.
 const GOAL_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// One follower's way to the tail. Start a new one when the follower loses its link.
+/// One follower's progress towards the tail. Create a new one when the follower loses its link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CatchUp {
     /// A confirmed tail, and when it was requested.
@@ -19,7 +19,7 @@ pub struct CatchUp {
 }
 
 impl CatchUp {
-    /// Whether a follower that now holds `held` has caught up, now or earlier. Waits for a quorum for `deadline` at most.
+    /// Whether a follower at offset `held` has caught up, now or earlier. Waits at most `deadline` for a quorum.
     pub async fn check(&mut self, client: &Client, held: Offset, deadline: Duration) -> bool {
         let now = client.inner.env.now();
         match self.goal {

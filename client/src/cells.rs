@@ -1,4 +1,4 @@
-//! What cells tell the leader of themselves, and the wish that another one takes over.
+//! Sends cell reports and handover requests to the leader.
 
 use crate::client::{Answered, Client};
 use crate::convert;
@@ -11,10 +11,10 @@ use redoubt_types::Epoch;
 use std::time::Duration;
 
 impl Client {
-    /// Tells the leader how a cell is. Returns the epoch that it is to end in order, for another cell.
+    /// Reports a cell's state to the leader. Returns an epoch if the cell must end that epoch to hand over to another cell.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the leader refuses, or does not respond within `deadline`.
     pub async fn report_cell(&self, cell: &Cell, deadline: Duration) -> Result<Option<Epoch>, WriterError> {
         let ask = |node, cluster_id, within| async move {
             let mut journal = self.inner.nodes.journal(node)?;
@@ -36,10 +36,11 @@ impl Client {
         self.at_leader(deadline, ask).await
     }
 
-    /// Has the cell called `to` become the writer, or the one that is nearest to the tail. Returns which one will; it has not yet.
+    /// Requests a handover to the cell named `to`, or else to the cell nearest to the tail. Returns the chosen cell before it has taken
+    /// over.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the leader refuses, or does not respond within `deadline`.
     pub async fn hand_over(&self, to: Option<&str>, deadline: Duration) -> Result<Cell, WriterError> {
         let ask = |node, cluster_id, within| async move {
             let mut journal = self.inner.nodes.journal(node)?;

@@ -1,5 +1,4 @@
-//! The client: which nodes there are, what the journal says about itself, and the way to streams and writer
-//! operations.
+//! The client type. It knows the nodes, queries the journal's state and opens streams.
 
 use crate::append::{AppendStart, Appender};
 use crate::convert;
@@ -28,11 +27,11 @@ pub struct ClientConfig {
     pub endpoints: Vec<String>,
     /// The journal's name.
     pub journal: JournalName,
-    /// The cluster that must answer. `None`: the first one whose answer a quorum confirms, for the client's whole life.
+    /// The expected cluster. With `None`, the client binds for life to the first cluster that a quorum confirms.
     pub cluster: Option<ClusterId>,
 }
 
-/// A client of the journal, cheap to clone; clones share connections and what is known of the nodes.
+/// A client of the journal. Clones are cheap, and share connections and the nodes' health.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
@@ -45,30 +44,30 @@ pub(crate) struct Inner {
     pub(crate) name: JournalName,
     /// The name as requests carry it.
     pub(crate) journal: String,
-    /// As configured or as first learned: a client never talks to two clusters.
+    /// The configured or first confirmed cluster. A client never talks to two clusters.
     pub(crate) cluster: OnceLock<ClusterId>,
     /// The ids that configured nodes have named while no cluster was pinned.
     candidates: Mutex<Vec<ClusterId>>,
-    /// Which node the next tail begins with.
+    /// A counter that selects the first node of the next tail.
     tails: AtomicUsize,
 }
 
 impl Inner {
-    /// The node that a new tail begins with: each in turn, so that many tails of a process don't meet at one node.
+    /// Returns the first node for a new tail. The nodes take turns, so that a process spreads its tails over them.
     pub(crate) fn node_for_tail(&self) -> usize {
         self.tails.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
     }
 
-    /// The cluster's name for a request: empty while it is not known.
+    /// Returns the cluster id for a request, or an empty string while it is unknown.
     pub(crate) fn cluster_id(&self) -> String {
         self.cluster.get().map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Takes the id in an answer of `node`, and returns whether the answer counts as confirmed (H26).
+    /// Records the cluster id from a response of `node`, and returns whether the response counts as confirmed (H26).
     ///
-    /// Only a confirmed answer binds the client: a single node may be left over from a cluster that was recovered, or may still hold a
-    /// deleted journal. A node that is not configured binds it only to the id of a configured node. The client has that address from a
-    /// hint, and another cluster may listen there by now.
+    /// Only a confirmed response binds the client: a single node may be left over from a cluster that was recovered, or may still hold a
+    /// deleted journal. A node that is not configured can bind the client only to an id that a configured node has named. The client has
+    /// that node's address from a hint, and another cluster may listen there by now.
     ///
     /// # Errors
     /// When another cluster is expected.
@@ -116,14 +115,14 @@ impl Inner {
     }
 }
 
-/// Silence after which a check is given up: a node that waits for a slow disk says nothing meanwhile.
+/// How long a node may stay silent during a check. A node sends nothing while it waits for a slow disk.
 const CHECK_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 fn unavailable(fault: Fault) -> ClientError {
     ClientError::Unavailable(fault.0)
 }
 
-/// What one node answered to a question.
+/// One node's response to a request.
 pub(crate) enum Answered<T> {
     /// The result.
     Done(T),
@@ -132,9 +131,9 @@ pub(crate) enum Answered<T> {
 }
 
 impl Client {
-    /// A client of the nodes in `config`. Does no I/O: connections are made when they are first needed.
+    /// Creates a client of the nodes in `config`. Does no I/O: connections are made when they are first needed.
     pub fn new(env: Env, mut config: ClientConfig) -> Self {
-        // A list that ends in a comma names no further node.
+        // Skip the empty item of a list that ends in a comma.
         config.endpoints.retain(|endpoint| !endpoint.is_empty());
         let nodes = Nodes::new(env.clone(), config.endpoints);
         let cluster = config.cluster.map_or_else(OnceLock::new, OnceLock::from);
@@ -142,7 +141,7 @@ impl Client {
         Client {
             read_ahead: ReadAhead::LARGE,
             inner: Arc::new(Inner {
-                // Nor those of many processes.
+                // A random start spreads the tails of many processes over the nodes.
                 tails: AtomicUsize::new(env.random_nonzero() as u32 as usize),
                 env,
                 nodes,
@@ -154,11 +153,11 @@ impl Client {
         }
     }
 
-    /// Where the journal stands, as a quorum vouches: asks the nodes in turn until one's answer is confirmed.
+    /// Returns the journal's state as a quorum confirms it. Asks the nodes in turn until a response is confirmed.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when there was none within `deadline`, [`ClientError::Refused`] when every
-    /// node refused for good.
+    /// [`ClientError::Unavailable`] when no confirmed response came within `deadline`. [`ClientError::Refused`] when every node refused
+    /// permanently.
     pub async fn describe(&self, deadline: Duration) -> Result<Description, ClientError> {
         let nodes = &self.inner.nodes;
         let until = self.inner.env.now().plus(deadline);
@@ -192,10 +191,10 @@ impl Client {
         Err(ClientError::Unavailable(verdicts.text(nodes)))
     }
 
-    /// One node's own view, confirmed or not.
+    /// Returns one node's view of the journal, confirmed or not.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when the node does not answer, [`ClientError::Refused`] when it refuses.
+    /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Refused`] when it refuses.
     pub async fn describe_node(&self, endpoint: &str, confirm: bool) -> Result<Description, ClientError> {
         let node = self.node(endpoint)?;
         match self.describe_at(node, confirm, RPC_DEADLINE).await {
@@ -205,26 +204,26 @@ impl Client {
         }
     }
 
-    /// An append stream of the current epoch that begins at `start`. Its task ends when it is dropped.
+    /// Opens an append stream of the current epoch at `start`. Dropping the appender ends its task.
     pub fn appender(&self, start: AppendStart) -> Appender {
         Appender::new(Arc::clone(&self.inner), start)
     }
 
-    /// A verified tail of the journal from `from` on; with `follow` it goes on for ever, otherwise up to the
-    /// confirmed tail. Its task ends when it is dropped.
+    /// Opens a verified tail at `from`. With `follow` it never ends; otherwise it ends at the confirmed tail. Dropping the tailer ends its
+    /// task.
     pub fn tail(&self, from: Offset, follow: bool) -> Tailer {
         Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow)
     }
 
-    /// As [`Client::tail`] without `follow`, but asks the leader first. For short reads that must be quick: a follower that has just
-    /// returned answers only once it has caught up.
+    /// Opens a tail like [`Client::tail`] without `follow`, but asks the leader first. Use it for short reads that must be quick: a
+    /// follower that has just returned responds only once it has caught up.
     pub fn tail_at_leader(&self, from: Offset) -> Tailer {
         let leader = self.inner.nodes.configured_leader();
         let first = leader.unwrap_or_else(|| self.inner.node_for_tail());
         Tailer::new(self.clone(), first, from, false)
     }
 
-    /// The same client, whose tails and base readers each buffer about a tenth as much. They are slower where round trips are long.
+    /// Returns a clone whose tails and base readers each buffer about a tenth as much. They are slower when round trips are long.
     pub fn with_small_buffers(&self) -> Client {
         Client {
             inner: Arc::clone(&self.inner),
@@ -232,12 +231,12 @@ impl Client {
         }
     }
 
-    /// How many nodes are configured.
+    /// Returns the number of configured nodes.
     pub fn nodes(&self) -> usize {
         self.inner.nodes.len()
     }
 
-    /// How every node is, by endpoint, in the configured order; and the leader behind them, if it is none of these.
+    /// Returns each node's endpoint and status, in the configured order. A leader that is not configured is added at the end.
     pub async fn status(&self) -> Vec<(String, Result<NodeStatus, ClientError>)> {
         let nodes = &self.inner.nodes;
         let mut asked = join_all((0..nodes.len()).map(|node| self.status_at(node))).await;
@@ -251,7 +250,8 @@ impl Client {
         asked
     }
 
-    /// The members as the cluster has them by now, also those that are not configured; the configured nodes if nobody tells.
+    /// Returns the cluster's current members, including those that are not configured. Returns the configured nodes if no node lists the
+    /// members.
     pub(crate) async fn members(&self) -> Vec<usize> {
         let nodes = &self.inner.nodes;
         let (mut reached, mut newest) = (BTreeMap::new(), (false, Vec::new()));
@@ -265,7 +265,7 @@ impl Client {
                 newest = (leads, status.members);
             }
         }
-        // A member may be reached under another address than its own.
+        // The client may reach a member at another address than the member advertises.
         let place = |m: &Member| reached.get(&m.node).copied().or_else(|| nodes.named(&m.address));
         let found: Vec<usize> = newest.1.iter().filter_map(place).collect();
         match found.is_empty() {
@@ -290,10 +290,10 @@ impl Client {
         (nodes.endpoint(node).to_owned(), status)
     }
 
-    /// Has the node at `endpoint` read all that it holds, the journal up to `until`; `told` hears of what it finds.
+    /// Makes the node at `endpoint` verify all its data, reading the journal up to `until`. Calls `told` with each finding.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when the node does not answer, or no more, [`ClientError::Refused`] when it refuses.
+    /// [`ClientError::Unavailable`] when the node does not respond or falls silent. [`ClientError::Refused`] when it refuses.
     pub async fn check(
         &self,
         endpoint: &str,
@@ -327,11 +327,10 @@ impl Client {
         }
     }
 
-    /// Who the node at `endpoint` is.
+    /// Returns the identity of the node at `endpoint`.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when it does not answer, [`ClientError::Invalid`] when its answer can't be
-    /// read.
+    /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Invalid`] when its response can't be read.
     pub async fn identify(&self, endpoint: &str) -> Result<NodeIdentity, ClientError> {
         let node = self.node(endpoint)?;
         let found = self
@@ -341,7 +340,7 @@ impl Client {
         Ok(convert::identity(&found)?)
     }
 
-    /// What is left until `until`, if anything.
+    /// Returns the time left before `until`, or `None` if it has passed.
     pub(crate) fn left(&self, until: BootTime) -> Option<Duration> {
         let left = until.since(self.inner.env.now());
         (!left.is_zero()).then_some(left)

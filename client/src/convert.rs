@@ -1,4 +1,4 @@
-//! Between wire and nouns, at this crate's edge. Text from the wire becomes [`printable`] here.
+//! Converts between protobuf messages and this crate's types. Received text is made [`printable`] here.
 
 use crate::nouns::{
     Cell, Description, DiskStatus, FoldStatus, Grant, Happened, JournalEvent, Member, MemberStanding,
@@ -14,7 +14,6 @@ fn present<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidField> 
     value.ok_or_else(|| InvalidField::new(field, "is missing"))
 }
 
-/// A position from the wire.
 pub(crate) fn position(p: &v1::Position) -> Result<Position, InvalidField> {
     if p.pending_end < p.tail {
         let why = format!("{} lies before the tail {}", p.pending_end, p.tail);
@@ -39,7 +38,6 @@ fn session(s: &v1::Session) -> Result<Session, InvalidField> {
     })
 }
 
-/// A session record to the wire.
 pub(crate) fn session_to(s: &Session) -> v1::Session {
     v1::Session {
         epoch: s.epoch.get(),
@@ -49,7 +47,6 @@ pub(crate) fn session_to(s: &Session) -> v1::Session {
     }
 }
 
-/// A writer from the wire.
 pub(crate) fn writer(w: &v1::Writer) -> Result<Writer, InvalidField> {
     Ok(Writer {
         epoch: Epoch::new(w.epoch),
@@ -65,7 +62,6 @@ pub(crate) fn writer(w: &v1::Writer) -> Result<Writer, InvalidField> {
     })
 }
 
-/// A cell from the wire.
 pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
     Ok(Cell {
         name: printable(&c.name),
@@ -82,7 +78,6 @@ pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
     })
 }
 
-/// A cell to the wire.
 pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
     v1::Cell {
         name: c.name.clone(),
@@ -99,7 +94,7 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
     }
 }
 
-/// A cell's server from the wire.
+/// Converts the message that describes a cell's server.
 pub(crate) fn upstream(u: v1::Upstream) -> Upstream {
     Upstream {
         address: printable(&u.address),
@@ -120,7 +115,6 @@ fn upstream_to(u: Upstream) -> v1::Upstream {
     }
 }
 
-/// An event from the wire.
 pub(crate) fn event(e: v1::JournalEvent) -> JournalEvent {
     use v1::journal_event::What;
     let what = match e.what {
@@ -148,7 +142,6 @@ pub(crate) fn event(e: v1::JournalEvent) -> JournalEvent {
     }
 }
 
-/// A description from the wire.
 pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidField> {
     Ok(Description {
         cluster: redoubt_proto::cluster_id("description.cluster_id", &d.cluster_id)?,
@@ -165,7 +158,7 @@ pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidFie
     })
 }
 
-/// A grant from the wire; `sent_at` is when the attempt that it answers was sent.
+/// Converts a grant message. `sent_at` is when the granted attempt was sent.
 pub(crate) fn grant(g: &v1::Grant, sent_at: BootTime) -> Result<Grant, InvalidField> {
     Ok(Grant {
         epoch: redoubt_proto::epoch("grant.epoch", g.epoch)?,
@@ -178,7 +171,6 @@ pub(crate) fn grant(g: &v1::Grant, sent_at: BootTime) -> Result<Grant, InvalidFi
     })
 }
 
-/// An identity from the wire.
 pub(crate) fn identity(i: &v1::IdentifyResponse) -> Result<NodeIdentity, InvalidField> {
     let cluster = i
         .cluster_id
@@ -193,7 +185,6 @@ pub(crate) fn identity(i: &v1::IdentifyResponse) -> Result<NodeIdentity, Invalid
     })
 }
 
-/// A member from the wire.
 pub(crate) fn member(m: &v1::Member) -> Result<Member, InvalidField> {
     Ok(Member {
         node: redoubt_proto::node_id("member.node_id", m.node_id)?,
@@ -202,7 +193,6 @@ pub(crate) fn member(m: &v1::Member) -> Result<Member, InvalidField> {
     })
 }
 
-/// A member to the wire.
 pub(crate) fn member_to(m: &Member) -> v1::Member {
     v1::Member {
         node_id: m.node.get(),
@@ -222,7 +212,6 @@ fn report(r: &v1::ReplicaReport) -> Result<ReplicaReport, InvalidField> {
     })
 }
 
-/// A replica's report to the wire.
 pub(crate) fn report_to(r: &ReplicaReport) -> v1::ReplicaReport {
     v1::ReplicaReport {
         address: r.address.clone(),
@@ -253,7 +242,6 @@ fn standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidField> {
     })
 }
 
-/// A node's status from the wire.
 pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField> {
     let replicas = s.replicas.iter().map(|r| {
         let seen = report(present("replica.report", r.report.as_ref())?)?;

@@ -1,4 +1,4 @@
-//! One small error per kind of operation; each variant is final for the call that returned it.
+//! One small error type for each kind of operation. Each variant is final for the call that returned it.
 
 use crate::nouns::Position;
 use crate::reason::Reason;
@@ -6,21 +6,21 @@ use redoubt_proto::InvalidField;
 use redoubt_types::{Chain, Offset};
 use std::time::Duration;
 
-/// A question to the journal failed.
+/// A request to the journal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// No node gave a usable answer in time; the text says what each one did.
+    /// No node gave a usable response in time. The text says what each node did.
     #[error("the journal is unavailable: {0}")]
     Unavailable(String),
-    /// The journal refused, and asking again would be refused again.
+    /// The journal refused, and a retry would be refused too.
     #[error("refused ({reason}): {message}")]
     Refused {
-        /// Why.
+        /// The reason code.
         reason: Reason,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
-    /// An answer could not be read.
+    /// A response could not be read.
     #[error("a node's answer can't be read: {0}")]
     Invalid(#[from] InvalidField),
 }
@@ -34,20 +34,20 @@ pub enum WriterError {
     /// Another holder's lease has not ended.
     #[error("another writer's lease has not ended: {message}")]
     LeaseHeld {
-        /// When asking again makes sense.
+        /// How long to wait before a retry.
         retry_after: Duration,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
-    /// The other holder renewed its lease while the request was on its way.
+    /// The other holder renewed its lease while the request was in flight.
     #[error("the lease was renewed meanwhile")]
     LeaseRenewed,
-    /// Refused, and asking again would be refused again.
+    /// The journal refused, and a retry would be refused too.
     #[error("refused ({reason}): {message}")]
     Refused {
-        /// Why.
+        /// The reason code.
         reason: Reason,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
         /// The journal's position, if the refusal named it. It never releases a reply (H2).
         position: Option<Position>,
@@ -57,23 +57,23 @@ pub enum WriterError {
     Unavailable(String),
 }
 
-/// An append stream ended for good. Unavailability is not among the causes: it is waited for.
+/// An append stream ended for good. An unavailable journal is not an error, because the stream waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     /// A higher epoch exists.
     #[error("fenced: {0}")]
     Fenced(String),
-    /// What was pushed can never be admitted.
+    /// A pushed entry can never be admitted.
     #[error("refused ({reason}): {message}")]
     Refused {
-        /// Why.
+        /// The reason code.
         reason: Reason,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
 }
 
-/// A tail ended for good. Failing, silent and damaged nodes are not among the causes while another may serve.
+/// A tail ended for good. A failing, silent or damaged node is not an error while another node may serve the tail.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TailError {
     /// The wanted offset lies beyond the quorum-confirmed tail.
@@ -85,30 +85,30 @@ pub enum TailError {
     /// The wanted offset lies before the first editlog.
     #[error("the offset lies before the journal's beginning {beginning}")]
     BeforeBeginning {
-        /// The first offset that is still there.
+        /// The first offset that the journal still holds.
         beginning: Offset,
     },
-    /// A node holds another history than the one that was read so far.
+    /// A node's history differs from the bytes read so far.
     #[error("node {node} holds another history at {at}: {what}")]
     Forked {
         /// The endpoint of that node.
         node: String,
-        /// Where the two differ, as far as is known.
+        /// The offset at which the difference was found.
         at: Offset,
-        /// The chain of what was read before `at`, if it is known.
+        /// The chain of the bytes read before `at`, if it is known.
         chain: Option<Chain>,
-        /// Both values, for people.
+        /// A human-readable description of both values.
         what: String,
     },
     /// Every node's copy is damaged at the offset.
     #[error("every node's copy is damaged: {0}")]
     DamagedEverywhere(String),
-    /// Every node refused, and asking again would be refused again.
+    /// Every node refused, and a retry would be refused too.
     #[error("refused ({reason}): {message}")]
     Refused {
-        /// Why.
+        /// The reason code.
         reason: Reason,
-        /// For people.
+        /// A human-readable explanation.
         message: String,
     },
 }

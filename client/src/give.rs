@@ -1,4 +1,4 @@
-//! A new base's way from a file to the journal's nodes.
+//! Uploads a new base from a file to the journal's nodes.
 
 use crate::base::Chunks;
 use crate::client::Client;
@@ -13,33 +13,33 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Chunks that are read ahead.
+/// The number of chunks that are read ahead.
 const AHEAD: usize = 4;
-/// Read at once, bytes.
+/// The size of one read from the file.
 const READ_BYTES: usize = 64 * 1024;
-/// How often one node is given what it lacks of a base before it is passed over.
+/// The number of upload attempts before a node is skipped.
 const UPLOADS_MAX: u32 = 3;
-/// Pause between two of them.
+/// The pause between two attempts.
 const UPLOAD_PAUSE: Duration = Duration::from_secs(1);
 
-/// Too few nodes took a base for it to become the journal's.
+/// Too few nodes accepted a base for it to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{holders} of {nodes} nodes took the base, which is no majority: {why}")]
 pub struct NoMajority {
-    /// Nodes that hold it.
+    /// The number of nodes that hold the base.
     pub holders: usize,
-    /// Nodes that there are.
+    /// The total number of nodes.
     pub nodes: usize,
-    /// What the others said.
+    /// The errors of the other nodes.
     pub why: String,
 }
 
 impl Client {
-    /// Gives the RDB at `path` to all nodes that take it, one after the other, at no more than `rate` bytes a second. It is `base`'s; that
-    /// it becomes the journal's is [`Client::commit_base`]'s.
+    /// Uploads the RDB of `base` from `path` to each member in turn, at most `rate` bytes per second. The caller must then commit the base
+    /// with [`Client::commit_base`].
     ///
     /// # Errors
-    /// [`NoMajority`]. Called again, it goes on from what each node has.
+    /// When no majority accepts the base. Another call resumes each node's upload.
     pub async fn give_base(
         &self,
         base: &Base,
@@ -47,7 +47,7 @@ impl Client {
         rate: Option<NonZeroU64>,
         mut progress: impl FnMut(String) + Send,
     ) -> Result<(), NoMajority> {
-        // Not those that are configured: a majority of the members has to hold it.
+        // A majority of the current members must hold the base, and they may differ from the configured nodes.
         let members = self.members().await;
         let nodes = members.len();
         let (mut holders, mut troubles) = (0, Vec::new());
@@ -92,14 +92,14 @@ impl Client {
     }
 }
 
-/// The chunks of the file at `path` from byte `from` on, read on a thread of their own, no faster than `rate`.
+/// Starts a thread that reads the file at `path` in chunks from byte `from`, at most `rate` bytes per second.
 fn open(env: &Env, path: PathBuf, from: u64, rate: Option<NonZeroU64>) -> Chunks {
     let (chunks, out) = mpsc::channel(AHEAD);
     let inner = env.clone();
     let (told, pace) = (chunks.clone(), rate.map(|rate| Pace::new(env, rate)));
     let started = env.spawn_thread("fold-give", move || {
         if let Err(e) = read(&inner, &path, from, pace.as_ref(), &chunks) {
-            // Whoever wanted them may be gone.
+            // The receiver may be gone.
             let _unwanted = chunks.blocking_send(Err(e));
         }
     });
@@ -142,7 +142,7 @@ fn read(
     }
 }
 
-/// No faster than so many bytes a second.
+/// A rate limit in bytes per second.
 struct Pace {
     env: Env,
     begun: redoubt_types::BootTime,
@@ -158,12 +158,12 @@ impl Pace {
         }
     }
 
-    /// When the byte `sent` may be sent, counted from the beginning.
+    /// Returns how long after the start the byte `sent` may be sent.
     fn due(&self, sent: u64) -> Duration {
         Duration::from_secs_f64(sent as f64 / self.rate.get() as f64)
     }
 
-    /// Blocks until then.
+    /// Blocks until the byte `sent` may be sent.
     fn wait(&self, sent: u64) {
         let early = self.due(sent).saturating_sub(self.env.now().since(self.begun));
         self.env.block(early);

@@ -1,10 +1,11 @@
-//! Which node to ask next.
+//! Decides which node to ask next.
 //!
-//! Decides the order in which nodes are tried: the leader as others last named it, the node that answered
-//! last, then the rest in turn. A node that failed is masked for a while that doubles with each further
-//! failure; when it is over, the node may be tried again, and its first answer welcomes it back.
+//! The order is: the leader as last named, the node that responded last, then the rest in turn. The client backs off from a node that
+//! failed, for a time that doubles with each further failure. After that time it may try the node again, and the first response resets the
+//! backoff.
 //!
-//! Pure: knows no socket, clock or endpoint name. Nodes are indexes into the configured list, and behind it those that others named.
+//! This module is pure: it knows no socket, clock or endpoint name. A node is an index. The configured nodes come first, followed by nodes
+//! that other nodes have named.
 
 use redoubt_types::BootTime;
 use redoubt_types::limits::{MASK_MAX, MASK_MIN, ROUND_PAUSE_MAX, ROUND_PAUSE_MIN};
@@ -12,20 +13,20 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
 struct NodeHealth {
-    /// Failures in a row.
+    /// The number of consecutive failures.
     failures: u32,
     masked_until: Option<BootTime>,
-    /// It answered once.
+    /// Whether the node has ever responded.
     reached: bool,
 }
 
-/// What is known of every node.
+/// The known health of every node.
 #[derive(Clone, Debug)]
 pub(crate) struct Health {
     nodes: Vec<NodeHealth>,
-    /// Named by a node *after* this one's last failure: so newer than its mask.
+    /// The presumed leader. It was named *after* its last failure, so the hint is newer than its backoff.
     leader: Option<usize>,
-    /// The node that answered last.
+    /// The node that responded last.
     preferred: usize,
 }
 
@@ -34,7 +35,7 @@ fn doubled(min: Duration, max: Duration, times: u32) -> Duration {
 }
 
 impl Health {
-    /// Knows nothing bad of `nodes` nodes; `first` is tried first.
+    /// Starts with `nodes` healthy nodes, of which `first` is tried first.
     pub(crate) fn new(nodes: usize, first: usize) -> Self {
         Health {
             nodes: vec![NodeHealth::default(); nodes],
@@ -43,12 +44,12 @@ impl Health {
         }
     }
 
-    /// There is one node more, at the end.
+    /// Adds a node at the end.
     pub(crate) fn grow(&mut self) {
         self.nodes.push(NodeHealth::default());
     }
 
-    /// The node answered, whatever it said.
+    /// Records that the node responded, even if it refused.
     pub(crate) fn answered(&mut self, node: usize) {
         self.nodes[node] = NodeHealth {
             reached: true,
@@ -57,13 +58,13 @@ impl Health {
         self.preferred = node;
     }
 
-    /// Whether the node ever answered.
+    /// Whether the node has ever responded.
     pub(crate) fn was_reached(&self, node: usize) -> bool {
         self.nodes[node].reached
     }
 
-    /// The node failed: it is masked until the returned time. If it was thought to be the leader, it is not
-    /// any more until another node says so again.
+    /// Records a failure, and returns the end of the node's backoff. The node stops being the presumed leader until another node names it
+    /// again.
     pub(crate) fn failed(&mut self, node: usize, now: BootTime) -> BootTime {
         let n = &mut self.nodes[node];
         let until = now.plus(doubled(MASK_MIN, MASK_MAX, n.failures));
@@ -73,59 +74,59 @@ impl Health {
         until
     }
 
-    /// A node named `leader`, or acted as it.
+    /// Records that `leader` was named as the leader, or acted as the leader.
     pub(crate) fn leader_is(&mut self, leader: usize) {
         self.leader = Some(leader);
     }
 
-    /// The node that is thought to lead.
+    /// Returns the presumed leader.
     pub(crate) fn leader(&self) -> Option<usize> {
         self.leader
     }
 
-    /// The node said that it is not the leader.
+    /// Records that the node is not the leader.
     pub(crate) fn not_leader(&mut self, node: usize) {
         if self.leader == Some(node) {
             self.leader = None;
         }
     }
 
-    /// Whether the node is to be left alone at `now`.
+    /// Whether the client is backing off from the node at `now`.
     pub(crate) fn is_masked(&self, node: usize, now: BootTime) -> bool {
         self.nodes[node].masked_until.is_some_and(|until| now < until)
     }
 }
 
-/// Who is looked for.
+/// The kind of node that a search needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Want {
-    /// The leader; whoever else is asked can say who it is.
+    /// The leader. Any other node can name it.
     Leader,
     /// Any node.
     Any,
 }
 
-/// The next step of a hunt.
+/// The next step of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Ask this node.
     Node(usize),
-    /// Every node that may be asked was asked: wait, then a new round begins.
+    /// All eligible nodes have been asked. Wait, and then begin a new round.
     Pause(Duration),
 }
 
-/// Rounds of asking nodes, each at most once per round.
+/// A search for a node. It runs in rounds, and asks each node at most once per round.
 #[derive(Clone, Debug)]
 pub(crate) struct Hunt {
     want: Want,
-    /// How many of the nodes are configured. Others come last: what a node calls its leader may be an address that only nodes know.
+    /// The number of configured nodes. Other nodes come last, because a leader hint may be an address that only nodes can reach.
     configured: usize,
     tried: Vec<bool>,
     rounds: u32,
 }
 
 impl Hunt {
-    /// A hunt whose first round begins.
+    /// Starts a search at its first round.
     pub(crate) fn new(want: Want, nodes: usize) -> Self {
         Hunt {
             want,
@@ -135,10 +136,10 @@ impl Hunt {
         }
     }
 
-    /// The next step, as of what is known at `now`.
+    /// Returns the next step, given the nodes' health at `now`.
     pub(crate) fn next(&mut self, health: &Health, now: BootTime) -> Next {
         self.tried.resize(health.nodes.len().max(self.tried.len()), false);
-        // A hint is newer than the leader's last failure (`failed` drops it), so it overrides a mask.
+        // A hint is newer than the leader's last failure (`failed` drops it), so it overrides the backoff.
         if self.want == Want::Leader
             && let Some(leader) = health.leader
             && !self.tried[leader]

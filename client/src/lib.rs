@@ -1,8 +1,8 @@
-//! Client of the journal.
+//! The journal's client library.
 //!
-//! Decides which node to ask and what a broken stream or a refusal means; promises that an [`Appender`]'s bytes
-//! are admitted exactly once and in order, and that a [`Tailer`] passes on nothing that it has not verified.
-//! Knows nothing of RESP, of Redis or of Raft. In the order of the data's path:
+//! It decides which node to ask, and what a broken stream or a refusal means. An [`Appender`]'s bytes are admitted exactly once and in
+//! order, and a [`Tailer`] returns only bytes that it has verified. This crate knows nothing about RESP, Redis or Raft. The modules are
+//! listed in data-path order.
 
 mod address;
 mod client;

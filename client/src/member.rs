@@ -1,4 +1,4 @@
-//! Members that come, go and move.
+//! Adds, removes, replaces and moves members.
 
 use crate::client::{Answered, Client};
 use crate::convert;
@@ -13,30 +13,30 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::time::Duration;
 
-/// How long the leader may take for one step of a change: it asks the members, dead ones among them, before it writes.
+/// How long the leader may take for one step of a change. Before it writes, it asks all members, including dead ones.
 const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 
-/// How far a change of members is.
+/// The progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replacing {
-    /// It goes on, when asked again; how far it is, for people.
+    /// The change is unfinished, and another call continues it. The text describes the progress.
     GoesOn(String),
-    /// The members are as they were to be: the new node votes, and the old one is no member any more.
+    /// The change is complete. After a replacement, the new node votes and the old node is no longer a member.
     Done,
 }
 
-/// What is to become of the members.
+/// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// A node that has joined becomes a voter.
     Add(Member),
-    /// The member of that name or id goes.
+    /// The member with this name or id is removed.
     Remove(String),
-    /// A member is reached elsewhere.
+    /// A member gets a new address.
     Move {
         /// Its name or id.
         name: String,
-        /// What answers at the new address.
+        /// The node that responds at the new address.
         at: Member,
     },
 }
@@ -56,11 +56,11 @@ impl MemberChange {
 }
 
 impl Client {
-    /// Makes the empty node at `endpoint` one that waits to be taken into `cluster`, whose journal began with `replid`. `node` is who
-    /// is meant.
+    /// Prepares the empty node at `endpoint` to be added to `cluster`, whose journal began with `replid`. `node` is the expected node id.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when it does not answer, [`ClientError::Refused`] when it belongs to another cluster or is another.
+    /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Refused`] when it belongs to another cluster or has
+    /// another node id.
     pub async fn join(
         &self,
         endpoint: &str,
@@ -87,10 +87,10 @@ impl Client {
         }
     }
 
-    /// Goes on with putting `new`, which has joined, in the place of the voter called `old`; to be asked again until it is done.
+    /// Takes the next step of replacing the voter named `old` with `new`, which has joined. Call it again until it is done.
     ///
     /// # Errors
-    /// [`WriterError::Refused`] when it can't be; after [`WriterError::Unavailable`] it is to be asked again.
+    /// [`WriterError::Refused`] when the replacement is not possible. After [`WriterError::Unavailable`], call it again.
     pub async fn replace_member(
         &self,
         old: &str,
@@ -119,10 +119,10 @@ impl Client {
         self.at_leader(deadline, ask).await
     }
 
-    /// Goes on with a change of members; to be asked again until it is done.
+    /// Takes the next step of a membership change. Call it again until it is done.
     ///
     /// # Errors
-    /// [`WriterError::Refused`] when it can't be; after [`WriterError::Unavailable`] it is to be asked again.
+    /// [`WriterError::Refused`] when the change is not possible. After [`WriterError::Unavailable`], call it again.
     pub async fn change_member(
         &self,
         change: &MemberChange,

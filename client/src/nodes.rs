@@ -1,5 +1,5 @@
-//! One lazily made HTTP/2 channel to each node and one for each tail, over the network seam, and what is known of the
-//! nodes' health.
+//! Keeps the connections to the nodes, and their health. Each node and each tail has one lazy HTTP/2 channel, which connects through the
+//! environment's network interface.
 
 use crate::health::{Health, Hunt, Next, Want};
 use crate::printable::printable;
@@ -19,10 +19,10 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Response, Status};
 
-/// What the text of a fault begins with that no node will answer otherwise: the certificate's role does not cover the request.
+/// The prefix of a fault that every node would repeat: the certificate's role does not permit the request.
 pub(crate) const FORBIDDEN: &str = "forbidden: ";
 
-/// Why a node gave no usable answer, for people.
+/// A human-readable reason why a node gave no usable response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault(pub(crate) String);
 
@@ -60,10 +60,10 @@ impl From<redoubt_proto::InvalidField> for Fault {
     }
 }
 
-/// Nodes that nobody configured and others named, remembered at most: members that came or moved since a client was started.
+/// The most unconfigured nodes that a client remembers. These are members that joined or moved after the client started.
 const LEARNED_MAX: usize = 32;
 
-/// The configured nodes, and those that they named.
+/// The configured nodes, and the nodes that they have named.
 pub(crate) struct Nodes {
     env: Env,
     endpoints: Vec<String>,
@@ -73,12 +73,12 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// No I/O is done before the first request.
+    /// Does no I/O before the first request.
     pub(crate) fn new(env: Env, endpoints: Vec<String>) -> Self {
         let channels = (0..endpoints.len() + LEARNED_MAX)
             .map(|_| OnceLock::new())
             .collect();
-        // Clients begin at different nodes, so that tails and questions spread.
+        // Clients start at different nodes, to spread tails and requests.
         let first = (env.random_nonzero() % endpoints.len().max(1) as u64) as usize;
         let health = Mutex::new(Health::new(endpoints.len(), first));
         Nodes {
@@ -90,12 +90,12 @@ impl Nodes {
         }
     }
 
-    /// How many nodes are configured.
+    /// Returns the number of configured nodes.
     pub(crate) fn len(&self) -> usize {
         self.endpoints.len()
     }
 
-    /// The node's `host:port`.
+    /// Returns the node's `host:port`.
     pub(crate) fn endpoint(&self, node: usize) -> &str {
         match node.checked_sub(self.endpoints.len()) {
             None => &self.endpoints[node],
@@ -103,12 +103,12 @@ impl Nodes {
         }
     }
 
-    /// How many nodes are known: those that were named come last.
+    /// Returns the number of known nodes. The learned nodes follow the configured ones.
     pub(crate) fn known(&self) -> usize {
         self.endpoints.len() + self.learned.iter().map_while(OnceLock::get).count()
     }
 
-    /// The node at `endpoint`, if it is known.
+    /// Returns the node at `endpoint`, if it is known.
     pub(crate) fn find(&self, endpoint: &str) -> Option<usize> {
         let configured = self.endpoints.iter().position(|e| e == endpoint);
         let learned = || {
@@ -118,10 +118,10 @@ impl Nodes {
         configured.or_else(learned)
     }
 
-    /// The node at `endpoint`, which a node of the cluster named. It need not be configured: the cluster may have grown, or a member may
-    /// have moved, since this client was started. `None` when there were too many of those.
+    /// Returns the node at `endpoint`, which a node of the cluster has named, and adds it if it is new. The cluster may have grown, or a
+    /// member may have moved, since this client started. Returns `None` if too many nodes have been learned.
     pub(crate) fn named(&self, endpoint: &str) -> Option<usize> {
-        // Two who learn at once do it one after the other.
+        // The lock serializes concurrent callers that add nodes.
         let mut health = self.health();
         if let Some(node) = self.find(endpoint) {
             return Some(node);
@@ -136,27 +136,27 @@ impl Nodes {
         Some(self.endpoints.len() + free)
     }
 
-    /// What is known of the nodes' health.
+    /// Locks and returns the nodes' health.
     pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The node that is thought to lead, if it is a configured one.
+    /// Returns the presumed leader, if it is a configured node.
     pub(crate) fn configured_leader(&self) -> Option<usize> {
         self.health().leader().filter(|node| *node < self.len())
     }
 
-    /// The next step of `hunt`.
+    /// Returns the next step of `hunt`.
     pub(crate) fn next(&self, hunt: &mut Hunt) -> Next {
         hunt.next(&self.health(), self.env.now())
     }
 
-    /// A hunt for `want` over these nodes.
+    /// Starts a search for `want` among these nodes.
     pub(crate) fn hunt(&self, want: Want) -> Hunt {
         Hunt::new(want, self.len())
     }
 
-    /// The node failed: masks it.
+    /// Records a failure, and backs off from the node.
     pub(crate) fn failed(&self, node: usize, fault: &Fault) {
         tracing::debug!(
             node = self.endpoint(node),
@@ -167,34 +167,34 @@ impl Nodes {
         self.health().failed(node, now);
     }
 
-    /// The node said that another one leads: `hint`, if it named one.
+    /// Records that the node is not the leader. `hint` is the leader that it named, if any.
     pub(crate) fn not_leader(&self, node: usize, hint: Option<&str>) {
         let hint = hint.and_then(|h| self.named(h)).filter(|h| *h != node);
         let mut health = self.health();
         health.answered(node);
         health.not_leader(node);
-        // One that is neither configured nor was ever reached has its turn when the others were asked.
+        // A named leader that is not configured and has never responded is tried only after the other nodes.
         if let Some(leader) = hint.filter(|h| *h < self.len() || health.was_reached(*h)) {
             health.leader_is(leader);
         }
     }
 
-    /// The node acted as the leader.
+    /// Records that the node acted as the leader.
     pub(crate) fn led(&self, node: usize) {
         let mut health = self.health();
         health.answered(node);
         health.leader_is(node);
     }
 
-    /// The journal service of a node.
+    /// Returns a client of the node's Journal service.
     pub(crate) fn journal(&self, node: usize) -> Result<JournalClient<Channel>, Fault> {
         Ok(JournalClient::new(self.channel(node)?)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// The journal service of a node over a connection of its own, for one tail. Over a shared one, a few tails whose
-    /// consumers don't read would take its whole window, and everybody else would hear nothing.
+    /// Returns a client of the node's Journal service on a dedicated connection, for one tail. On a shared connection, a few stalled tails
+    /// would use up the whole window and block all other responses.
     pub(crate) fn journal_for_tail(
         &self,
         node: usize,
@@ -207,17 +207,17 @@ impl Nodes {
         Ok(JournalClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// The cluster service of a node.
+    /// Returns a client of the node's Cluster service.
     pub(crate) fn cluster(&self, node: usize) -> Result<ClusterClient<Channel>, Fault> {
         Ok(ClusterClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// The catalog service of a node.
+    /// Returns a client of the node's Catalog service.
     pub(crate) fn catalog(&self, node: usize) -> Result<CatalogClient<Channel>, Fault> {
         Ok(CatalogClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// Awaits the answer of one RPC, for `within` at most.
+    /// Awaits the response of one RPC for at most `within`.
     pub(crate) async fn within<T>(
         &self,
         within: Duration,
@@ -238,7 +238,7 @@ impl Nodes {
         Ok(self.channels[node].get_or_init(|| channel).clone())
     }
 
-    /// A channel that connects when it is first used, with these windows of a stream and of the whole connection.
+    /// Creates a channel that connects on first use, with these flow-control windows for each stream and for the connection.
     fn connect(&self, node: usize, of_stream: u32, of_connection: u32) -> Result<Channel, Fault> {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.endpoint(node)))
             .map_err(|e| Fault(format!("`{}` is no host:port: {e}", self.endpoint(node))))?

@@ -1,4 +1,4 @@
-//! What the journal says about itself, as types of this crate: nothing past its edge sees the wire's.
+//! The types that describe the journal and its nodes. Callers of this crate see these, never the protobuf types.
 
 use redoubt_types::limits::HEARTBEAT_INTERVAL;
 use redoubt_types::{
@@ -6,24 +6,24 @@ use redoubt_types::{
 };
 use std::time::Duration;
 
-/// Where a journal stands.
+/// The position of a journal's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// End of the last whole group: what replicas follow.
+    /// The end of the last whole transaction. Replicas read up to here.
     pub tail: Offset,
-    /// Chain of the stream before the tail.
+    /// The chain of the stream before the tail.
     pub tail_chain: Chain,
-    /// End of the last admitted byte, fragments of an unfinished group included.
+    /// The end of the admitted bytes, including the fragments of an unfinished transaction.
     pub pending_end: Offset,
-    /// Chain of the stream before the pending end.
+    /// The chain of the stream before the pending end.
     pub pending_chain: Chain,
-    /// Groups before the tail.
+    /// The number of transactions before the tail.
     pub groups: u64,
     /// The database selected at the tail.
     pub db: Db,
 }
 
-/// Which server process an epoch promotes, and where.
+/// The record of which server process an epoch promotes, and at which offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// The epoch.
@@ -32,7 +32,7 @@ pub struct Session {
     pub run_id: RunId,
     /// The tail at which it is promoted.
     pub at: Offset,
-    /// What the server is, such as `redis 7.0.15`.
+    /// The server's product and version, such as `redis 7.0.15`.
     pub server: String,
 }
 
@@ -43,26 +43,26 @@ pub struct Writer {
     pub epoch: Option<Epoch>,
     /// Its holder.
     pub holder: Option<HolderId>,
-    /// The holder's name, for people.
+    /// The holder's human-readable name.
     pub holder_name: String,
     /// How long the lease lasts from a renewal.
     pub lease: Duration,
-    /// The lease was given back.
+    /// Whether the lease was released.
     pub released: bool,
     /// The newest session record.
     pub session: Option<Session>,
-    /// The lease's rest as the leader counts it; `None` from other nodes.
+    /// The remaining lease time by the leader's clock. `None` from other nodes.
     pub lease_remaining: Option<Duration>,
     /// The holder's wall clock at its newest renewal (H10).
     pub renewed_wall: WallTime,
-    /// Where clients reach the holder, `host:port`, if it said so.
+    /// The `host:port` at which clients reach the holder, if it gave one.
     pub holder_address: Option<String>,
     /// The holder's wall clock when it asked for the epoch; zero if that is not known.
     pub since: WallTime,
 }
 
 impl Writer {
-    /// Whether the present epoch's server is named by now: it serves, or is about to.
+    /// Whether the current epoch has recorded its session and not released its lease. Its server then serves, or is about to.
     pub fn serves(&self) -> bool {
         !self.released && self.session.as_ref().is_some_and(|s| Some(s.epoch) == self.epoch)
     }
@@ -71,21 +71,21 @@ impl Writer {
 /// A server with its proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cell {
-    /// Its name, for people.
+    /// Its human-readable name.
     pub name: String,
-    /// Its process.
+    /// The holder id of its proxy process.
     pub holder: HolderId,
     /// Where clients reach it, `host:port`.
     pub address: String,
-    /// What its server holds.
+    /// Its server's offset.
     pub offset: Offset,
     /// Why it can't take over; empty if it can.
     pub unfit: String,
-    /// What its server is and understands, as of [`Session::server`].
+    /// Its server's product, version and capabilities, in the format of [`Session::server`].
     pub server: String,
-    /// What its server has that the stream does not carry, each as `name=value`.
+    /// Its server's settings that the stream does not carry, each as `name=value`.
     pub settings: Vec<String>,
-    /// Where it speaks Sentinel's protocol, `host:port`; empty if it does not.
+    /// The `host:port` at which it serves the Sentinel protocol; empty if it does not.
     pub sentinel: String,
     /// Its stale-reads port, `host:port`; empty if it has none that other hosts can reach.
     pub stale_reads: String,
@@ -96,14 +96,14 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// [`Cell::unfit`] while the server loads a dataset. The operator tells such a cell from a hung one by this text.
+    /// The value of [`Cell::unfit`] while the server loads a dataset. The operator uses it to distinguish such a cell from a hung one.
     pub const LOADING: &str = "its server is loading its data";
 }
 
-/// What became of a writer, or of the base.
+/// An event in the history of the journal's writers and bases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalEvent {
-    /// Counted from 1 since the journal began.
+    /// The event's sequence number. The journal's first event is 1.
     pub number: u64,
     /// The writer's wall clock, as of its last renewal.
     pub at: WallTime,
@@ -115,49 +115,49 @@ pub struct JournalEvent {
     pub what: Happened,
 }
 
-/// What happened.
+/// The kind of an event, with its details.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
     /// A cell became the writer.
     Acquired {
         /// Its name.
         cell: String,
-        /// The writer before, if there was one.
+        /// The previous writer, if there was one.
         from: Option<String>,
-        /// That one had given its lease back; else the lease had ended.
+        /// Whether the previous writer had released its lease. Otherwise the lease had expired.
         given_back: bool,
     },
-    /// The writer of this name gave its lease back.
+    /// The writer of this name released its lease.
     Released(String),
     /// The writer's server is about to serve.
     Serves {
         /// The writer's name.
         cell: String,
-        /// What the server is.
+        /// The server's product and version.
         server: String,
-        /// It served before, and goes on; else it was a replica until now.
+        /// Whether the server was already the master. Otherwise it was a replica until now.
         goes_on: bool,
     },
-    /// There is a new base, of so many bytes.
+    /// A new base of this many bytes was committed.
     Base(u64),
-    /// The journal began with the dataset of a server that served before.
+    /// The journal began with the dataset of an existing server.
     Adopted,
-    /// What only a later version of the journal knows.
+    /// An event that only a later version of the journal knows.
     Unknown,
 }
 
-/// A node's answer to where the journal stands.
+/// One node's description of the journal's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The answering node's name.
+    /// The responding node's name.
     pub node_name: String,
-    /// The answering node's incarnation.
+    /// The responding node's id.
     pub node: NodeId,
     /// The journal's position.
     pub position: Position,
-    /// A quorum vouched that no later position had been acknowledged when the question was asked.
+    /// Whether a quorum confirmed that no later position had been acknowledged when the request was made.
     pub confirmed: bool,
     /// The replids so far.
     pub lineage: Lineage,
@@ -173,7 +173,7 @@ pub struct Description {
     pub holds_base: bool,
 }
 
-/// The right to write, as of the acquisition's own place in the log: the tail is final for all earlier epochs.
+/// The right to write. Its values date from the acquisition's own position in the log, so the tail is final for all earlier epochs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The new epoch.
@@ -188,57 +188,57 @@ pub struct Grant {
     pub previous_wall: WallTime,
     /// The previous holder's lease; zero if there was none.
     pub previous_lease: Duration,
-    /// When the attempt that was granted was sent: the holder counts its lease from here.
+    /// When the granted attempt was sent. The holder counts its lease from this time.
     pub sent_at: BootTime,
 }
 
-/// What a node that read all it holds tells.
+/// One finding of a node that verifies its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckFound {
-    /// How far it is.
+    /// The progress of the check.
     Read {
-        /// Bytes that were read so far.
+        /// The bytes read so far.
         bytes: u64,
-        /// Bytes that there are, as far as the node knows.
+        /// The total bytes to read, as far as the node knows.
         of: u64,
     },
-    /// Something is damaged, in a sentence.
+    /// A sentence that describes damage.
     Damage(String),
-    /// Something could not be checked, in a sentence.
+    /// A sentence that describes data that could not be checked.
     Unchecked(String),
-    /// The journal's chain up to the offset that was asked for, counted from the node's disk.
+    /// The journal's chain up to the requested offset, computed from the node's disk.
     Chain(Chain),
 }
 
 /// A renewed lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// When the attempt that succeeded was sent: the holder counts its lease from here.
+    /// When the successful attempt was sent. The holder counts its lease from this time.
     pub sent_at: BootTime,
 }
 
-/// How far one replica of a replay is.
+/// The progress of one replica of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaReport {
     /// `host:port` as the replica announced it.
     pub address: String,
-    /// What it acknowledged.
+    /// The offset that it has acknowledged.
     pub acked: Offset,
-    /// What was sent to it.
+    /// The end of the bytes sent to it.
     pub sent: Offset,
     /// The replid that its link was opened under.
     pub replid: ReplId,
-    /// `waiting`, `sync` until it has caught up with the tail, then `online`;
-    /// [`crate::ADOPTING`] or [`crate::ADOPTED`] of a running server that is to become the journal's.
+    /// `waiting`, then `sync` until it has caught up with the tail, then `online`. A running server that is being adopted has
+    /// [`crate::ADOPTING`] or [`crate::ADOPTED`].
     pub state: String,
-    /// Full syncs answered to this address since the replay started.
+    /// The number of full syncs sent to this address since the replay started.
     pub full_syncs: u64,
 }
 
-/// Who a node is.
+/// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// Its incarnation.
+    /// Its node id.
     pub node: NodeId,
     /// Its name.
     pub name: String,
@@ -250,10 +250,10 @@ pub struct NodeIdentity {
     pub version: String,
 }
 
-/// A voter of the cluster.
+/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its incarnation.
+    /// Its node id.
     pub node: NodeId,
     /// Its name.
     pub name: String,
@@ -261,66 +261,66 @@ pub struct Member {
     pub address: String,
 }
 
-/// How a node is.
+/// The status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Who it is.
+    /// Its identity.
     pub identity: NodeIdentity,
     /// `leader`, `follower`, `candidate`, `learner` or `not bootstrapped`.
     pub role: String,
     /// `host:port` of the leader, if known.
     pub leader: Option<String>,
-    /// Where the journal stands, confirmed or not; `None` before bootstrap.
+    /// The journal's state, confirmed or not; `None` before bootstrap.
     pub description: Option<Description>,
     /// The cluster's members.
     pub members: Vec<Member>,
-    /// Replicas as replays reported them lately: the replay's name, the report and its age.
+    /// Recent reports about replicas: the replay's name, the report and its age.
     pub replicas: Vec<(String, ReplicaReport, Duration)>,
     /// Its disk.
     pub disk: DiskStatus,
-    /// What it knows of folds; `None` if it does not lead.
+    /// The state of compaction; `None` unless the node is the leader.
     pub fold: Option<FoldStatus>,
-    /// How each member is, as the leader sees it; empty from others.
+    /// The leader's view of each member; empty from other nodes.
     pub standings: Vec<MemberStanding>,
-    /// Cells as they last told the leader, and how long ago; empty from others.
+    /// Each cell's last report to the leader, with its age; empty from other nodes.
     pub cells: Vec<(Cell, Duration)>,
-    /// Whoever reaches its address may do everything: it listens beyond its machine, and without TLS.
+    /// Whether anyone who can reach the node has full access, because it listens beyond its machine without TLS.
     pub is_open_to_all: bool,
     /// Unsafe settings that replays reported lately. Each sentence begins with the replay's name.
     pub replay_warnings: Vec<String>,
 }
 
-/// How a member is, as the leader sees it.
+/// The leader's view of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStanding {
-    /// Who it is.
+    /// The member.
     pub member: Member,
-    /// It has a vote; without, it learns.
+    /// Whether it is a voter. Otherwise it is a learner.
     pub votes: bool,
-    /// Entries of the log that it lacks, if that is known.
+    /// The number of log entries that it lacks, if that is known.
     pub lacks: Option<u64>,
-    /// How long ago it last answered the leader, if it ever did.
+    /// The time since its last response to the leader, if it ever responded.
     pub heard: Option<Duration>,
 }
 
-/// A member that has not answered its leader for so long is missing: several heartbeats.
+/// A member counts as missing after this long without a response to the leader.
 const MISSING_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(12);
-/// A member that lacks so many entries of the log lags: more than is under way on a busy journal.
+/// A member counts as lagging when it lacks this many log entries. That is more than a busy journal has in flight.
 const LAGS_FROM: u64 = 5000;
 
-/// In a word, how a member follows.
+/// How well a member follows the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Follows {
-    /// It has what its leader has.
+    /// It is up to date.
     Level,
-    /// It answers, and lacks much of the log.
+    /// It responds, but lacks many entries.
     Lags,
-    /// It does not answer.
+    /// It does not respond.
     Missing,
 }
 
 impl MemberStanding {
-    /// How it follows.
+    /// Returns how well the member follows the leader.
     pub fn follows(&self) -> Follows {
         if self.heard.is_none_or(|heard| heard > MISSING_AFTER) {
             Follows::Missing
@@ -332,47 +332,47 @@ impl MemberStanding {
     }
 }
 
-/// What became of the turn to fold that a replay was given.
+/// A replay's report on its turn to compact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoldReport {
-    /// It is not folding.
+    /// The replay is not compacting.
     Idle,
-    /// It is; how far, in a sentence.
+    /// The replay is compacting. The text describes the progress.
     Folding(String),
-    /// The base is the journal's.
+    /// The new base is committed.
     Done,
-    /// It came to nothing, and why.
+    /// The compaction failed, for this reason.
     Failed(String),
 }
 
-/// What the leader knows of folds.
+/// The leader's view of compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoldStatus {
     /// `idle`, `wanted`, `folding` or `failed`.
     pub state: String,
-    /// The replay that folds, or did last.
+    /// The replay that is compacting, or that compacted last.
     pub replay: String,
-    /// How far it is, or why it failed.
+    /// The progress, or the reason for the failure.
     pub message: String,
     /// Bytes of the stream since the base.
     pub bytes_since_base: u64,
-    /// Folds that failed one after the other.
+    /// The number of consecutive failed compactions.
     pub failures: u32,
     /// Live replicas that were found to differ from the journal, `host:port`.
     pub differing: Vec<String>,
 }
 
-/// How a node's disk is. Counts are since its process started.
+/// The state of a node's disk. The counters start with the node's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskStatus {
-    /// `well`, `slow`, `low` (no room for data) or `full` (no room at all); empty if the node doesn't say.
+    /// `well`, `slow`, `low` (no space for data) or `full` (no space at all); empty if the node doesn't report it.
     pub condition: String,
-    /// Times that a file could not be read as it was written.
+    /// How often the node found corruption in a file.
     pub rot_met: u64,
-    /// Ranges of the log that were fetched from other nodes.
+    /// The number of log ranges that were fetched from other nodes.
     pub ranges_repaired: u64,
-    /// Copies of the vote or the identity that were made again from the other one.
+    /// How often a copy of the vote or the identity was restored from the other copy.
     pub copies_mended: u64,
-    /// Times that all files were read again.
+    /// The number of complete scrubs.
     pub passes: u64,
 }

@@ -1,4 +1,4 @@
-//! Why a node refused: the wire's reasons as a noun of this crate.
+//! The reasons for a node's refusal, as a type of this crate.
 
 use redoubt_proto::v1;
 use std::fmt;
@@ -12,7 +12,7 @@ macro_rules! reasons {
         }
 
         impl Reason {
-            /// A reason from the wire; numbers of a newer version are [`Reason::Unspecified`].
+            /// Converts a protobuf reason. A number from a newer version becomes [`Reason::Unspecified`].
             pub(crate) fn from_wire(n: i32) -> Self {
                 match v1::Reason::try_from(n) {
                     $(Ok(v1::Reason::$name) => Reason::$name,)*
@@ -32,11 +32,11 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// None that this version knows.
+    /// A reason that this version does not know.
     Unspecified = "unspecified",
     /// The node is not the leader.
     NotLeader = "not the leader",
-    /// No quorum, an election, or the leader is catching up. Ask again.
+    /// There is no quorum, an election is running, or the leader is catching up. Ask again.
     NotReady = "not ready",
     /// The disks of the nodes are full. Ask again.
     NoRoom = "no room",
@@ -44,11 +44,11 @@ reasons! {
     Fenced = "fenced",
     /// Another holder's lease has not ended.
     LeaseHeld = "lease held",
-    /// The lease was renewed while the request was on its way.
+    /// The lease was renewed while the request was in flight.
     LeaseRenewed = "lease renewed",
-    /// Offset or chain is not the pending end.
+    /// The offset or the chain does not match the pending end.
     Mismatch = "mismatch",
-    /// The payload is neither whole groups nor a fragment of one.
+    /// The payload is neither whole transactions nor a fragment of one.
     Framing = "framing",
     /// The payload's CRC-32 is wrong.
     Checksum = "checksum",
@@ -72,8 +72,8 @@ reasons! {
     NoSession = "no session",
     /// The node does not hold that base.
     NoBase = "no such base",
-    /// The base can't be the journal's.
+    /// The base is not valid for this journal.
     BadBase = "bad base",
-    /// The certificate's role does not cover the request.
+    /// The certificate's role does not permit the request.
     Forbidden = "forbidden",
 }

@@ -1,4 +1,4 @@
-//! What a refusal means for the question that was refused, and how the nodes' answers to one question add up.
+//! Classifies refusals, and combines the nodes' responses to one request.
 
 use crate::error::{ClientError, WriterError};
 use crate::nodes::{FORBIDDEN, Fault, Nodes};
@@ -9,16 +9,16 @@ use redoubt_proto::v1;
 use redoubt_types::limits::ROUND_PAUSE_MAX;
 use std::time::Duration;
 
-/// A refusal, off the wire.
+/// A decoded refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     pub(crate) reason: Reason,
     pub(crate) message: String,
     pub(crate) leader: Option<String>,
-    /// Absent also when it is malformed: a refusal is a refusal all the same.
+    /// `None` also if the position is malformed, because the refusal still counts.
     pub(crate) position: Option<Position>,
     pub(crate) retry_after: Option<Duration>,
-    /// It answers a change of the catalog. The leader of `default` knows for all nodes which journals exist.
+    /// Whether it refuses a change of the catalog. The leader of `default` knows for all nodes which journals exist.
     pub(crate) is_from_catalog: bool,
 }
 
@@ -47,7 +47,7 @@ impl Refused {
         }
     }
 
-    /// How long the refusal lasts.
+    /// Returns how long the refusal lasts, and for which nodes.
     pub(crate) fn scope(&self) -> Scope {
         match self.reason {
             Reason::NotLeader | Reason::NotReady | Reason::NoRoom => Scope::Now,
@@ -60,16 +60,16 @@ impl Refused {
     }
 }
 
-/// How long a refusal lasts, and for whom.
+/// How long a refusal lasts, and for which nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// Ask again, here or elsewhere.
     Now,
     /// Ask elsewhere; this node may answer later.
     ThisNodeNow,
-    /// This node does not have what is asked for. Others may.
+    /// This node lacks the requested cluster or journal. Other nodes may have it.
     ThisNode,
-    /// No node will answer otherwise.
+    /// Every node would refuse.
     Everywhere,
 }
 
@@ -100,11 +100,11 @@ impl From<Refused> for WriterError {
     }
 }
 
-/// What each node last said to one question.
+/// Each node's last response to one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Verdicts {
     nodes: Vec<Verdict>,
-    /// How many of them are configured; others were named by these.
+    /// The number of configured nodes. The rest were named by other nodes.
     configured: usize,
 }
 
@@ -132,12 +132,12 @@ impl Verdicts {
         self.nodes[node] = verdict;
     }
 
-    /// The node gave no usable answer, and may later.
+    /// Records that the node gave no usable response, but may give one later.
     pub(crate) fn transient(&mut self, node: usize, why: String) {
         self.say(node, Verdict::Transient(why));
     }
 
-    /// The node gave no usable answer; `all` learns whom to leave alone.
+    /// Records that the node failed, and updates its health in `all`.
     pub(crate) fn failed(&mut self, all: &Nodes, node: usize, fault: Fault) {
         if let Some(why) = fault.0.strip_prefix(FORBIDDEN) {
             let refused = Refused {
@@ -151,7 +151,7 @@ impl Verdicts {
         self.say(node, Verdict::Silent(fault.0));
     }
 
-    /// The node refused; `all` learns from it who leads and whom to leave alone.
+    /// Records a refusal, and updates the leader and the node's health in `all`.
     pub(crate) fn refused(&mut self, all: &Nodes, node: usize, refused: Refused) {
         let why = match refused.message.as_str() {
             "" => refused.reason.to_string(),
@@ -164,7 +164,7 @@ impl Verdicts {
             Scope::Now => all.health().answered(node),
             Scope::ThisNodeNow | Scope::ThisNode => all.failed(node, &Fault(why.clone())),
             Scope::Everywhere => {
-                // One node's word is enough, whatever the others said.
+                // One such refusal decides the request, whatever the other nodes said.
                 self.nodes.fill(Verdict::Final(refused));
                 return;
             }
@@ -176,8 +176,8 @@ impl Verdicts {
         self.say(node, verdict);
     }
 
-    /// The refusal, when none of the nodes will ever answer otherwise. A journal also counts as gone when a majority
-    /// lacks it or has another one of its name, and the other nodes are silent.
+    /// Returns the refusal if it is permanent on all nodes. A journal also counts as gone when a majority lacks it or has another journal
+    /// of its name, and the other nodes are silent.
     pub(crate) fn final_for_all(&self) -> Option<Refused> {
         let (mut last, mut silent) = (None::<Refused>, 0);
         for (node, verdict) in self.nodes.iter().enumerate() {
@@ -191,7 +191,7 @@ impl Verdicts {
         last.filter(|last| silent == 0 || (last.scope() == Scope::ThisNode && silent * 2 < self.configured))
     }
 
-    /// What each node said, for people.
+    /// Returns a human-readable summary of each node's response.
     pub(crate) fn text(&self, all: &Nodes) -> String {
         let mut text = String::new();
         for (node, verdict) in self.nodes.iter().enumerate() {

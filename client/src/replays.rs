@@ -1,4 +1,4 @@
-//! A replay's report to the nodes, and the leader's answer.
+//! Sends a replay's report to the nodes, and returns the leader's response.
 
 use crate::client::Client;
 use crate::convert;
@@ -25,7 +25,7 @@ pub struct Upstream {
     pub is_master: bool,
 }
 
-/// The leader's answer to a replay's report. It is empty if no leader answers.
+/// The leader's response to a replay's report. It is empty if no leader responds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayAnswer {
     /// The reported replicas that another replay found to differ from the journal.
@@ -50,7 +50,7 @@ pub fn own_network(env: &Env) -> String {
 }
 
 impl Client {
-    /// As [`Client::report_replay`] without warnings. Returns the replicas that another replay found to differ.
+    /// Calls [`Client::report_replay`] without warnings. Returns the replicas that another replay found to differ.
     pub async fn report_replicas(
         &self,
         replay: &str,
@@ -62,8 +62,8 @@ impl Client {
             .differing
     }
 
-    /// Tells every node how far a replay's replicas are, which of them differ from the journal, and which settings are unsafe.
-    /// Failures are not reported.
+    /// Reports to every node the progress of a replay's replicas, the replicas that differ from the journal, and unsafe settings. Ignores
+    /// failures.
     pub async fn report_replay(
         &self,
         replay: &str,

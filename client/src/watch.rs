@@ -1,4 +1,4 @@
-//! Who writes, and what became of those who did: heard from any node, for as long as somebody listens.
+//! Watches the journal's current writer and the history of its writers, through any node.
 
 use crate::client::{Answered, Client};
 use crate::convert;
@@ -13,20 +13,20 @@ use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
 use std::time::Duration;
 use tonic::{Code, Streaming};
 
-/// How often a node that can't tell of changes is asked.
+/// How often to poll a node that can't stream changes.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-/// The longest pause while no node tells of the writer. A cell can't pass clients on meanwhile.
+/// The longest pause while no node reports the writer. A cell can't forward clients meanwhile.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// How often a watch looks whether the leader has changed.
+/// How often a watch checks whether the leader has changed.
 const LEADER_EVERY: Duration = Duration::from_millis(200);
 
-/// Follows the journal's writer. While no node can tell, it tries for ever.
+/// Follows the journal's writer. It retries for ever while no node responds.
 pub struct WriterWatch {
     client: Client,
     health: Health,
     hunt: Hunt,
     stream: Option<(usize, Streaming<v1::WatchWriterResponse>)>,
-    /// A node of an earlier version: it is asked again and again.
+    /// Whether the watch polls, because the node runs an earlier version.
     asks: bool,
 }
 
@@ -43,12 +43,11 @@ impl Client {
         }
     }
 
-    /// What became of writers and bases behind event `behind`, as one node tells it; with `follow` also what happens later. `hear`
-    /// is told each, and whether to go on.
+    /// Streams the writer and base events after event number `behind` from one node. With `follow` it also streams future events. Calls
+    /// `hear` for each event, and stops when `hear` returns `false`.
     ///
     /// # Errors
-    /// When no node can tell, or the one that did fails; events told before are not told again when it is called with the last one's
-    /// number.
+    /// When no node can serve the events, or the serving node fails. To resume without duplicates, call again with the last event's number.
     pub async fn events(
         &self,
         behind: u64,
@@ -123,7 +122,7 @@ async fn another_leads(client: &Client, node: usize) {
 }
 
 impl WriterWatch {
-    /// The writer, whenever there is news of it, and every second or so as a sign of life. Cancel-safe.
+    /// Returns the writer whenever it changes, and about once a second as a heartbeat. Cancel-safe.
     pub async fn next(&mut self) -> Writer {
         loop {
             if self.stream.is_none() {
@@ -143,7 +142,7 @@ impl WriterWatch {
             let message = tokio::select! {
                 biased;
                 message = self.client.inner.env.timeout(TAIL_SILENCE_MAX, stream.message()) => message,
-                // A leader that hangs says nothing, not even that it was replaced.
+                // A hung leader sends nothing, so it can't report that it was replaced.
                 () = another_leads(&self.client, node) => {
                     self.stream = None;
                     continue;
@@ -177,7 +176,8 @@ impl WriterWatch {
 
     async fn open(&mut self) {
         let inner = &self.client.inner;
-        // All nodes refuse during an election, and stay masked long after it. The client's other requests find the new leader sooner.
+        // All nodes refuse during an election, and their backoff lasts long after it. The client's other requests find the new leader
+        // sooner.
         if let Some(leader) = inner.nodes.configured_leader() {
             self.health.leader_is(leader);
         }

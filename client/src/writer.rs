@@ -1,8 +1,8 @@
-//! What a writer asks of the leader: acquire, renew, release, and the two records of a promotion.
+//! The writer's requests to the leader: acquire, renew, release, and the two records of a promotion.
 //!
-//! Every operation looks for the leader and is repeated until it is answered or its deadline passes. All of
-//! them may be repeated: renewing, releasing and recording have the same effect twice, and a second
-//! acquisition by the same holder gives a newer epoch, the only one that is reported.
+//! Every operation looks for the leader, and retries until it gets a response or its deadline passes. All are safe to repeat. Renewing,
+//! releasing and recording are idempotent. A second acquisition by the same holder grants a newer epoch, and the caller sees only that
+//! epoch.
 
 use crate::client::{Answered, Client};
 use crate::convert;
@@ -23,7 +23,8 @@ impl Client {
     /// Raises the epoch, which fences every earlier writer, and takes a lease of length `lease`.
     ///
     /// # Errors
-    /// See [`WriterError`]. After [`WriterError::Unavailable`] an epoch may have been granted all the same.
+    /// When another writer holds the lease, or the leader refuses or does not respond in time. After [`WriterError::Unavailable`] an epoch
+    /// may still have been granted.
     pub async fn acquire(
         &self,
         holder: HolderId,
@@ -34,10 +35,10 @@ impl Client {
         self.acquire_at(holder, (name, ""), lease, deadline).await
     }
 
-    /// As [`Client::acquire`], by a cell of this name that clients reach at this address, `host:port`.
+    /// Like [`Client::acquire`], for a cell with this name and this `host:port` for clients.
     ///
     /// # Errors
-    /// See [`WriterError`]. After [`WriterError::Unavailable`] an epoch may have been granted all the same.
+    /// The same as for [`Client::acquire`].
     pub async fn acquire_at(
         &self,
         holder: HolderId,
@@ -56,7 +57,7 @@ impl Client {
                 sent_wall_ms: self.inner.env.wall().ms(),
                 holder_address: address.to_owned(),
             };
-            // Before the request is handed over: a lease that is counted from too early is only shorter.
+            // Read the clock before sending: a lease that is counted from an earlier time is merely shorter.
             let sent_at = self.inner.env.now();
             let answer = self
                 .inner
@@ -76,10 +77,10 @@ impl Client {
         self.at_leader(deadline, ask).await
     }
 
-    /// Extends the lease of `epoch`. Only its own success counts, from when that attempt was sent.
+    /// Extends the lease of `epoch`. Only a successful attempt extends it, counted from when that attempt was sent.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn renew(
         &self,
         epoch: Epoch,
@@ -89,10 +90,10 @@ impl Client {
         self.renew_within(epoch, holder, RPC_DEADLINE, deadline).await
     }
 
-    /// As [`Client::renew`], with the next node asked when one has not answered within `each`.
+    /// Like [`Client::renew`], but tries the next node when a node has not responded within `each`.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// The same as for [`Client::renew`].
     pub async fn renew_within(
         &self,
         epoch: Epoch,
@@ -104,11 +105,11 @@ impl Client {
             .await
     }
 
-    /// Has a quorum say that no other writer had come when it was asked. Only its own success counts, for what happened before that
-    /// attempt was sent. Renews nothing, and costs no disk.
+    /// Asks a quorum to confirm that no other writer has taken over. Only a successful attempt counts, and it covers the time before that
+    /// attempt was sent. It does not renew the lease or write to disk.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn confirm_writer(
         &self,
         epoch: Epoch,
@@ -143,10 +144,10 @@ impl Client {
         Ok(Renewed { sent_at })
     }
 
-    /// Gives the lease of `epoch` back: the next writer need not wait for its end. The epoch stays.
+    /// Releases the lease of `epoch`, so that the next writer need not wait for it to expire. The epoch does not change.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the leader refuses, or does not respond within `deadline`.
     pub async fn release(
         &self,
         epoch: Epoch,
@@ -156,10 +157,10 @@ impl Client {
         self.release_ended(epoch, holder, None, deadline).await
     }
 
-    /// As [`Client::release`], of an epoch that clients were served under until `ended` by this machine's wall clock (H10).
+    /// Like [`Client::release`], and records that the epoch served clients until `ended` by this machine's wall clock (H10).
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// The same as for [`Client::release`].
     pub async fn release_ended(
         &self,
         epoch: Epoch,
@@ -182,10 +183,10 @@ impl Client {
         self.at_leader(deadline, ask).await.map(drop)
     }
 
-    /// Records which server process an epoch is about to promote, and where.
+    /// Records which server process an epoch is about to promote, and at which offset.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn record_session(&self, session: &Session, deadline: Duration) -> Result<(), WriterError> {
         let ask = |node, cluster_id, within| async move {
             let mut journal = self.inner.nodes.journal(node)?;
@@ -200,10 +201,10 @@ impl Client {
         self.at_leader(deadline, ask).await.map(drop)
     }
 
-    /// Records the replid that the promoted server took.
+    /// Records the new replid of the promoted server.
     ///
     /// # Errors
-    /// See [`WriterError`].
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn record_lineage(&self, step: &LineageStep, deadline: Duration) -> Result<(), WriterError> {
         let ask = |node, cluster_id, within| async move {
             let mut journal = self.inner.nodes.journal(node)?;
@@ -218,7 +219,7 @@ impl Client {
         self.at_leader(deadline, ask).await.map(drop)
     }
 
-    /// Awaits an answer that says no more than "done" or "refused"; done is told with when it was sent.
+    /// Awaits a response that is only a success or a refusal. On success, returns when the request was sent.
     pub(crate) async fn done<T>(
         &self,
         within: Duration,
@@ -234,7 +235,7 @@ impl Client {
         })
     }
 
-    /// Asks the leader, wherever it is, until it answers for good or `deadline` passes.
+    /// Finds the leader and repeats the request until it gets a final response or `deadline` passes.
     pub(crate) async fn at_leader<T, F>(
         &self,
         deadline: Duration,
@@ -246,7 +247,7 @@ impl Client {
         self.at_leader_within(RPC_DEADLINE, deadline, ask).await
     }
 
-    /// The same; a node that has not answered within `each` is left for another.
+    /// Like `at_leader`, but tries the next node when a node has not responded within `each`.
     pub(crate) async fn at_leader_within<T, F>(
         &self,
         each: Duration,

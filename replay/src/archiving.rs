@@ -1,4 +1,4 @@
-//! The flags of archives: one that is written beside what else a replay does, and one that is read in the place of the journal's nodes.
+//! The archive flags. A replay can write an archive beside its other work, or read an archive instead of the journal's nodes.
 
 use clap::Args;
 use redoubt_archive::{
@@ -47,19 +47,20 @@ fn duration(text: &str) -> Result<Shown, String> {
 }
 
 impl Archiving {
-    /// The environment and the nodes that the journal is read from: an archive is one node, which only this environment leads to.
+    /// Returns the environment for reading the journal. With `--from-archive`, it also points `config` at the archive, a single node that
+    /// only this environment can reach.
     pub(crate) async fn source(&self, config: &mut Config, env: Env) -> Result<Env, ArchiveError> {
         let Some(url) = &self.from_archive else {
             return Ok(env);
         };
         let shelf = Archive::at(url)?.find(config.cluster, &config.journal).await?;
         config.endpoints = vec![ENDPOINT.to_owned()];
-        // Nobody could make a new base of it.
+        // An archive can't accept a new base.
         config.fold = None;
         serve(&env, shelf).await
     }
 
-    /// Archives the journal for as long as what is returned lives.
+    /// Starts archiving the journal, if configured. Dropping the returned task stops it.
     pub(crate) fn start(&self, config: &Config, env: &Env) -> Result<Option<Task<Infallible>>, ArchiveError> {
         let Some(url) = &self.archive else {
             return Ok(None);

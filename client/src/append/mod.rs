@@ -1,7 +1,6 @@
 //! Appends in order and exactly once, across broken streams and leader changes.
 //!
-//! What is sent when, and what an answer means, is decided in [`window`]; the task in [`pump`] carries it out.
-//! [`Appender`] is the writer's end of both.
+//! [`window`] decides what to send and what a response means. The task in [`pump`] does the I/O. The writer uses both through [`Appender`].
 
 mod pump;
 mod window;
@@ -23,12 +22,12 @@ use tokio::sync::mpsc;
 
 /// Keeps appends in order and exactly once across reconnects and leader changes.
 ///
-/// Unavailability is not an error: it tries for ever, and the caller has a deadline of its own.
+/// An unavailable journal is not an error. The appender retries for ever, so the caller needs its own deadline.
 #[derive(Debug)]
 pub struct Appender {
     pushes: mpsc::Sender<Pushed>,
     answers: mpsc::Receiver<Result<Appended, AppendError>>,
-    /// Lengths of the entries whose answers the caller has not taken yet: so neither channel ever fills.
+    /// The lengths of the entries whose responses the caller has not taken yet. Limiting them keeps both channels from filling.
     outstanding: VecDeque<usize>,
     outstanding_bytes: usize,
     end: Offset,
@@ -56,16 +55,16 @@ impl Appender {
         }
     }
 
-    /// Whether another entry may be pushed: the window holds [`APPEND_WINDOW_ENTRIES`] entries and
-    /// [`APPEND_WINDOW_BYTES`] bytes (and the entry that crosses that), until [`Appender::next`] takes answers.
+    /// Whether another entry may be pushed. The window holds [`APPEND_WINDOW_ENTRIES`] entries and [`APPEND_WINDOW_BYTES`] bytes; the last
+    /// entry may cross the byte limit. [`Appender::next`] frees space.
     pub fn has_room(&self) -> bool {
         self.outstanding.len() < APPEND_WINDOW_ENTRIES && self.outstanding_bytes < APPEND_WINDOW_BYTES
     }
 
-    /// Appends whole groups, or a fragment of one, captured at `captured`. Offsets and chain are counted here.
+    /// Appends whole transactions, or a fragment of one, with the capture time `captured`. The appender computes offsets and chain.
     ///
     /// # Panics
-    /// When there is no room, or `payload` is empty or larger than [`ENTRY_PAYLOAD_BYTES_MAX`].
+    /// When the window is full, or `payload` is empty or larger than [`ENTRY_PAYLOAD_BYTES_MAX`].
     pub fn push(&mut self, payload: Bytes, captured: WallTime) {
         let len = payload.len();
         assert!(
@@ -80,25 +79,24 @@ impl Appender {
         self.outstanding.push_back(len);
         self.outstanding_bytes += len;
         self.end = self.end.advance(len as u64);
-        // The channel is as long as the window. It may be closed, after a final error that `next` tells.
+        // The channel is as long as the window, so it is never full. It closes after a final error, which `next` returns.
         let _ = self.pushes.try_send(Pushed { payload, captured });
     }
 
-    /// End of what was pushed.
+    /// Returns the end of the pushed bytes.
     pub fn end(&self) -> Offset {
         self.end
     }
 
-    /// End of what is known to be committed, as of the answers that [`Appender::next`] returned.
+    /// Returns the end of the committed bytes, according to the responses that [`Appender::next`] has returned.
     pub fn committed(&self) -> Offset {
         self.committed
     }
 
-    /// Waits for the next answer; they come in the order of the pushes. Cancel-safe. While nothing is
-    /// unanswered it waits for ever.
+    /// Waits for the next response. Responses come in the order of the pushes. Waits for ever if no entry is outstanding. Cancel-safe.
     ///
     /// # Errors
-    /// [`AppendError`], which is final: every further call returns it again.
+    /// When the writer is fenced, or an entry can never be admitted. Every later call returns the same error.
     ///
     /// # Panics
     /// When the stream's task has panicked.

@@ -1,4 +1,4 @@
-//! The task of an append stream: finds the leader, hands it what the window says, takes its answers.
+//! Runs an append stream: finds the leader, sends it the window's entries and handles its responses.
 
 use super::window::{Answer, AppendStart, Appended, Outgoing, Taken, Window};
 use crate::client::{Answered, Client, Inner};
@@ -18,24 +18,24 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// What the writer pushed.
+/// An entry that the writer has pushed.
 #[derive(Debug)]
 pub(super) struct Pushed {
     pub(super) payload: Bytes,
     pub(super) captured: WallTime,
 }
 
-/// Why a stream to one node is over.
+/// Why the stream to one node ended.
 enum Over {
     /// The node failed, or broke the protocol.
     Fault(Fault),
-    /// The node refused; everything unanswered goes out again.
+    /// The node refused. All unanswered entries must be sent again.
     Again(Refused),
-    /// The node refused what may never be admitted: the quorum must be asked.
+    /// The node refused an entry that may never be admitted. The quorum must be asked.
     Doubtful(Refused),
-    /// The append stream ends.
+    /// The append stream ends for good.
     Final(AppendError),
-    /// The writer is gone.
+    /// The writer has dropped its appender.
     Dropped,
 }
 
@@ -45,11 +45,11 @@ impl From<Fault> for Over {
     }
 }
 
-/// See the module's head.
+/// The task that sends one appender's entries to the leader.
 pub(super) struct Pump {
     client: Client,
     start: AppendStart,
-    /// As every entry names them; printed once, not once per entry.
+    /// Every request carries the cluster id and the replid, so both are formatted in advance.
     cluster_id: String,
     replid: String,
     window: Window,
@@ -122,7 +122,7 @@ impl Pump {
     }
 
     async fn finish(self, error: AppendError) {
-        // Fails only when the writer is gone, who needs no error then.
+        // This fails only if the writer is gone, and then nobody needs the error.
         let _ = self.answered.send(Err(error)).await;
     }
 
@@ -138,7 +138,7 @@ impl Pump {
         }
     }
 
-    /// The error to end with, if a quorum's position proves that the refusal can't heal.
+    /// Returns the final error if the quorum's state proves that the refusal is permanent.
     async fn ask_the_quorum(&self, refused: Refused) -> Option<AppendError> {
         match self.client.describe(RPC_DEADLINE).await {
             Ok(found)
@@ -163,7 +163,7 @@ impl Pump {
         }
     }
 
-    /// Runs one stream to `node` until it is over.
+    /// Runs one stream to `node` until it ends.
     async fn stream(&mut self, node: usize) -> Result<Infallible, Over> {
         let client = self.client.clone();
         let inner = &client.inner;
@@ -172,10 +172,10 @@ impl Pump {
         }
         self.cluster_id = inner.cluster_id();
         let mut journal = inner.nodes.journal(node)?;
-        // As long as the window, so that it never fills.
+        // The channel is as long as the window, so it never fills.
         let (requests, requested) = mpsc::channel(APPEND_WINDOW_ENTRIES);
         self.window.opened();
-        // Ahead of the answer to the call: a node may wait for the first entry before it answers at all.
+        // Queue entries before awaiting the call: a node may not respond at all until it has the first entry.
         self.fill(&requests)?;
         let mut answers = inner
             .nodes
@@ -184,7 +184,7 @@ impl Pump {
         let mut heard_at = inner.env.now();
         let mut led = false;
         loop {
-            // One timer per so often, not one per entry; a coarse one will do.
+            // A coarse periodic timer is enough, and saves one timer per entry.
             let mut tick = std::pin::pin!(inner.env.sleep(APPEND_SILENCE_MAX / 4));
             loop {
                 tokio::select! {
@@ -224,7 +224,7 @@ impl Pump {
         }
     }
 
-    /// Hands everything to the stream that the window wants sent.
+    /// Passes all entries that are ready to the stream.
     fn fill(&mut self, requests: &mpsc::Sender<v1::AppendRequest>) -> Result<(), Over> {
         while let Some(next) = self.window.next_to_send(self.client.inner.env.now()) {
             let request = self.request(next);
@@ -252,7 +252,7 @@ impl Pump {
         }
     }
 
-    /// Takes one answer; what it commits is told to the writer.
+    /// Handles one response, and notifies the writer if it commits an entry.
     async fn take(&mut self, answer: Result<Option<v1::AppendResponse>, Status>) -> Result<(), Over> {
         let answer = answer.map_err(Fault::from)?;
         let answer = answer.ok_or_else(|| Fault("the node closed the append stream".to_owned()))?;

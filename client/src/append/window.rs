@@ -1,10 +1,10 @@
-//! The window of an append stream: which entries are unanswered, what to send next, what an answer means.
+//! Tracks the unanswered entries of an append stream. Decides what to send next and what a response means.
 //!
-//! Promises: every pushed byte is admitted exactly once and in order, however often streams break, because an
-//! entry that is sent again is the *same* entry: epoch, offset, chain and cut. `committed` moves by `Admitted`
-//! answers alone: a refusal names a tail, but that tail may have been written by somebody else (H2).
+//! Every pushed byte is admitted exactly once and in order, however often streams break. This holds because a resent entry is the *same*
+//! entry, with the same epoch, offset, chain and boundaries. Only an `Admitted` response advances `committed`. A refusal also names a tail,
+//! but another writer may have written that tail (H2).
 //!
-//! Pure: knows no stream, clock or node.
+//! This module is pure: it knows no stream, clock or node.
 
 use crate::error::AppendError;
 use crate::nouns::Position;
@@ -24,24 +24,24 @@ pub struct AppendStart {
     pub replid: ReplId,
     /// The journal's pending end.
     pub start: Offset,
-    /// Chain of the stream before `start`.
+    /// The chain of the stream before `start`.
     pub chain: Chain,
 }
 
-/// An answered entry: all bytes before `end` are committed.
+/// An admitted entry. All bytes before `end` are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// End of the entry.
+    /// The end of the entry.
     pub end: Offset,
     /// The journal's tail after it.
     pub tail: Offset,
-    /// It had been admitted before: its bytes are committed, but this answer renews no lease.
+    /// Whether the entry had been admitted before. Its bytes are then committed, but this response does not renew the lease.
     pub duplicate: bool,
-    /// When the attempt that was answered was handed to the network, or earlier.
+    /// A time at or before the sending of the attempt that got this response.
     pub sent_at: BootTime,
 }
 
-/// An entry as it goes out.
+/// An entry that is ready to be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outgoing {
     pub(crate) id: u64,
@@ -56,11 +56,11 @@ struct Unanswered {
     entry: Outgoing,
     end: Offset,
     chain_end: Chain,
-    /// When it was handed to the present stream.
+    /// When the entry was passed to the current stream.
     sent_at: BootTime,
 }
 
-/// An answer, off the wire.
+/// A node's decoded response to an append.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
     Admitted {
@@ -75,38 +75,38 @@ pub(crate) enum Answer {
     },
 }
 
-/// What an answer means.
+/// The meaning of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Taken {
     /// The first unanswered entry is committed.
     Appended(Appended),
-    /// Nothing was lost: everything unanswered must be sent again on a fresh stream.
+    /// Nothing is lost. All unanswered entries must be sent again on a new stream.
     Again(Refused),
-    /// The same, but sending again is hopeless if a quorum's position says so: see [`Window::is_hopeless`].
+    /// Like `Again`, but the quorum's position may show that resending is useless: see [`Window::is_hopeless`].
     Doubtful(Refused),
-    /// The stream is over for good.
+    /// The append stream ends for good.
     Final(AppendError),
-    /// The node broke the protocol: its stream can't be trusted any more.
+    /// The node broke the protocol, so its stream can't be trusted any more.
     Broken(String),
 }
 
-/// See the module's head.
+/// The unanswered entries of one append stream, and the state of their retries.
 pub(crate) struct Window {
     end: Offset,
     end_chain: Chain,
     committed: Offset,
     unanswered: VecDeque<Unanswered>,
-    /// How many of `unanswered` were handed to the present stream.
+    /// How many of `unanswered` have been passed to the current stream.
     sent: usize,
     next_id: u64,
-    /// The first unanswered entry was refused in a way that need not heal: it is sent alone until it is
-    /// admitted, so that its next answer is about nothing else.
+    /// Whether the first unanswered entry got a refusal that may be permanent. The entry is then sent alone until it is admitted, so that
+    /// no other entry can cause its next refusal.
     probing: bool,
-    /// Such refusals in a row, while it was sent alone.
+    /// The number of consecutive such refusals while the entry was sent alone.
     strikes: u32,
 }
 
-/// Refusals in a row of an entry sent alone that end the stream.
+/// The number of consecutive refusals of an entry sent alone that ends the stream.
 const STRIKES_MAX: u32 = 2;
 
 impl Window {
@@ -123,7 +123,7 @@ impl Window {
         }
     }
 
-    /// Takes the next bytes of the stream, as one entry for ever.
+    /// Adds the next bytes of the stream as one entry. Its boundaries never change.
     pub(crate) fn push(&mut self, payload: Bytes, captured: WallTime) {
         let (start, chain) = (self.end, self.end_chain);
         self.end = start.advance(payload.len() as u64);
@@ -146,13 +146,13 @@ impl Window {
         });
     }
 
-    /// A fresh stream: nothing was sent on it yet.
+    /// Records that a new stream is open, on which nothing has been sent yet.
     pub(crate) fn opened(&mut self) {
         self.sent = 0;
     }
 
-    /// The next entry to hand to the stream, if any. `now` MUST be read before the entry is handed over:
-    /// replies are released by it (H14), and too early is safe where too late is not.
+    /// Returns the next entry to send, if any. The caller MUST read `now` before it sends the entry. Replies are released based on this
+    /// time (H14), so an earlier time is safe and a later one is not.
     pub(crate) fn next_to_send(&mut self, now: BootTime) -> Option<Outgoing> {
         if self.probing && self.sent > 0 {
             return None;
@@ -163,23 +163,23 @@ impl Window {
         Some(next.entry.clone())
     }
 
-    /// When the entry that is waited for was sent.
+    /// Returns when the first unanswered entry was sent.
     pub(crate) fn waiting_since(&self) -> Option<BootTime> {
         let first = self.unanswered.front()?;
         (self.sent > 0).then_some(first.sent_at)
     }
 
-    /// Whether everything was answered.
+    /// Whether all entries have been admitted.
     pub(crate) fn is_empty(&self) -> bool {
         self.unanswered.is_empty()
     }
 
-    /// End of what is known to be committed.
+    /// Returns the end of the bytes that are known to be committed.
     pub(crate) fn committed(&self) -> Offset {
         self.committed
     }
 
-    /// Takes the present stream's next answer.
+    /// Handles the next response of the current stream.
     pub(crate) fn answered(&mut self, answer: Answer) -> Taken {
         let id = match &answer {
             Answer::Admitted { id, .. } | Answer::Refused { id, .. } => *id,
@@ -220,12 +220,12 @@ impl Window {
     fn refused(&mut self, refused: Refused) -> Taken {
         match refused.reason {
             Reason::Fenced => return Taken::Final(AppendError::Fenced(refused.message)),
-            // The state behind these changes by itself.
+            // These conditions are temporary.
             Reason::NotReady | Reason::NoRoom => {
                 self.strikes = 0;
                 return Taken::Again(refused);
             }
-            // These are about the node, not about the entry.
+            // These refusals concern the node, not the entry.
             Reason::NotLeader | Reason::NotBootstrapped | Reason::WrongCluster | Reason::UnknownJournal => {
                 return Taken::Again(refused);
             }
@@ -237,8 +237,8 @@ impl Window {
         {
             return self.admitted(position.tail, true);
         }
-        // What was sent along may be to blame (an entry ahead of it got lost with the old stream, say): only
-        // when the entry travels alone is the refusal about it.
+        // Other entries may have caused the refusal, for example an earlier entry that was lost with the old stream. A refusal is about
+        // this entry only if the entry was sent alone.
         if !self.probing {
             self.probing = true;
             self.strikes = 0;
@@ -249,7 +249,7 @@ impl Window {
             return Taken::Again(refused);
         }
         if refused.reason == Reason::Mismatch {
-            // A deposed leader that has not noticed yet refuses what the quorum knows well: ask the quorum.
+            // A deposed leader that has not noticed yet may refuse an entry that the quorum would accept. So ask the quorum.
             self.strikes = 0;
             return Taken::Doubtful(refused);
         }
@@ -259,8 +259,8 @@ impl Window {
         })
     }
 
-    /// Whether no answer but a refusal can follow, when a quorum stands at `position`: neither the first
-    /// unanswered entry can be admitted there, nor can the position be what some of the unanswered ones made.
+    /// Whether every retry will be refused, given the quorum's `position`. That is so if the position is neither the start of the first
+    /// unanswered entry nor the end of any unanswered entry.
     pub(crate) fn is_hopeless(&self, position: &Position) -> bool {
         let at = (position.pending_end, position.pending_chain);
         match self.unanswered.front() {

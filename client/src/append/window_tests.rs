@@ -1,5 +1,5 @@
-//! The window against a model of the journal's admission: losses of requests and answers, leader changes, late
-//! stragglers of broken streams, deposed leaders, a fence.
+//! Tests the window against a model of the journal's admission. The model has lost requests and responses, leader changes, late requests
+//! from broken streams, deposed leaders and a takeover by another writer.
 
 use super::window::{Answer, Outgoing, Taken, Window};
 use crate::error::AppendError;
@@ -82,19 +82,19 @@ impl Model {
     }
 }
 
-/// Requests and answers on their way; each stream keeps its order, across streams there is none.
+/// The window, the model and the messages in flight between them. Messages keep their order only within one stream.
 struct World {
     window: Window,
     model: Model,
     now: u64,
     pushed: Vec<u8>,
-    /// The present stream's number. Answers to older ones are lost.
+    /// The current stream's number. Responses on older streams are lost.
     stream: u64,
     /// Sent and not yet proposed, by stream.
     requests: BTreeMap<u64, VecDeque<Outgoing>>,
     /// Proposed and not yet applied.
     log: VecDeque<(u64, Outgoing)>,
-    /// The present stream's answers, in its order; `None` while a verdict is awaited.
+    /// The current stream's responses in order. `None` means that the request is not decided yet.
     answers: VecDeque<(u64, Option<Answer>)>,
     sent_at: BTreeMap<u64, u64>,
     fenced_at: Option<Offset>,
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    /// A leader proposes a request of `stream`, or refuses to.
+    /// Makes a leader propose or refuse the next request of `stream`.
     fn deliver(&mut self, stream: u64, refuse: Option<Refused>) {
         let Some(request) = self.requests.get_mut(&stream).and_then(VecDeque::pop_front) else {
             return;
@@ -198,7 +198,7 @@ impl World {
             }
             Taken::Again(_) => self.break_stream(),
             Taken::Doubtful(_) => {
-                // The quorum is asked: hopeless only if somebody else wrote.
+                // Ask the quorum. Retrying is hopeless only if another writer has written.
                 if self.window.is_hopeless(&self.model.position()) {
                     assert!(self.model.fenced, "nobody else wrote");
                     self.over = Some(AppendError::Fenced(String::new()));
@@ -227,11 +227,11 @@ impl World {
             9..=12 => self.deliver(self.stream, None),
             13..=16 => self.apply(),
             17..=20 => self.take(),
-            // A straggler of a stream that broke is proposed late.
+            // A request from a broken stream is proposed late.
             21 => self.deliver(self.stream.saturating_sub(1 + u64::from(n % 3)), None),
             22 => self.deliver(self.stream, Some(refusal(Reason::NotReady, None))),
             23 => self.deliver(self.stream, Some(refusal(Reason::NotLeader, None))),
-            // A deposed leader, that has not noticed, knows of less than the quorum does.
+            // A deposed leader that has not noticed yet is behind the quorum.
             24 => {
                 let stale = Position {
                     tail: Offset::ZERO,
@@ -266,7 +266,7 @@ impl World {
         self.model.bytes.extend_from_slice(&[0xff; 1000]);
     }
 
-    /// Everything that is on its way arrives, until all is answered.
+    /// Delivers all messages until every entry is answered.
     fn settle(&mut self) {
         for _ in 0..100_000 {
             if self.window.is_empty() || self.over.is_some() {
@@ -321,7 +321,7 @@ proptest! {
     }
 }
 
-/// A window with two entries, `ab` and `cd`, sent on its first stream.
+/// Returns a window with two entries, `ab` and `cd`, sent on its first stream.
 fn two_sent() -> Window {
     let mut window = Window::new(Offset::new(10), Chain::EMPTY);
     window.push(Bytes::from_static(b"ab"), WallTime::default());

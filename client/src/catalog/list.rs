@@ -1,6 +1,6 @@
-//! Merges the nodes' lists of journals into one. Pure.
+//! Merges the nodes' lists of journals into one. This module is pure.
 //!
-//! One node's list says which journals exist: a confirmed list if there is one. Every node adds the state of its own copies.
+//! One node's list decides which journals exist, and a confirmed list is preferred. Every node adds the state of its own copies.
 
 use crate::convert;
 use crate::nouns::{Member, NodeStatus, Writer};
@@ -11,7 +11,7 @@ use redoubt_types::{ClusterId, JournalName, Offset, Quota};
 /// The journals of a set of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalList {
-    /// A quorum vouched that these journals exist, and no others that the caller may read.
+    /// Whether a quorum confirmed that these are exactly the journals that the caller may read.
     pub confirmed: bool,
     /// In order of creation, beginning with `default`.
     pub journals: Vec<ListedJournal>,
@@ -20,7 +20,7 @@ pub struct JournalList {
 }
 
 impl JournalList {
-    /// The journal of this name.
+    /// Returns the journal of this name.
     pub fn get(&self, name: &JournalName) -> Option<&ListedJournal> {
         self.journals.iter().find(|journal| journal.name == *name)
     }
@@ -31,13 +31,13 @@ impl JournalList {
 pub struct ListedJournal {
     /// Its name.
     pub name: JournalName,
-    /// Counts creations, and is never used twice. `default` has 0.
+    /// Its creation number, which is never reused. `default` has 0.
     pub number: u64,
     /// Its limits.
     pub quota: Quota,
     /// Its open copies, by node name.
     pub copies: Vec<JournalCopy>,
-    /// The nodes whose copy is not open: the node's name, and why.
+    /// The name of each node whose copy is not open, with the reason.
     pub troubles: Vec<(String, String)>,
     /// Whether its voters are those of `default`. `None` if the leader of `default` did not say.
     pub members_done: Option<bool>,
@@ -46,13 +46,13 @@ pub struct ListedJournal {
 }
 
 impl ListedJournal {
-    /// The leader's copy, if the leader answered.
+    /// Returns the leader's copy, if the leader responded.
     pub fn leader(&self) -> Option<&JournalCopy> {
         let leaders = self.copies.iter().filter(|copy| copy.role == "leader");
         leaders.max_by_key(|copy| copy.term)
     }
 
-    /// The copy that describes the journal best: the leader's, or else the furthest.
+    /// Returns the copy that describes the journal best: the leader's, or else the most advanced.
     pub fn described(&self) -> Option<&JournalCopy> {
         let joined = self.copies.iter().filter(|copy| copy.cluster.is_some());
         self.leader()
@@ -75,7 +75,7 @@ pub struct JournalCopy {
     pub tail: Offset,
     /// The journal's writer.
     pub writer: Option<Writer>,
-    /// Editlogs and bases on this node. `None` from a node of an older version.
+    /// The size of the editlogs and bases on this node. `None` from a node of an older version.
     pub disk_bytes: Option<u64>,
     /// As in [`crate::DiskStatus::condition`].
     pub condition: String,
@@ -83,7 +83,7 @@ pub struct JournalCopy {
     term: u64,
 }
 
-/// One node's answer.
+/// One node's list of journals.
 #[derive(Clone, Debug)]
 pub(super) struct NodeList {
     node: String,
@@ -108,7 +108,7 @@ impl NodeList {
         })
     }
 
-    /// A node without the Catalog service has only `default`.
+    /// Builds the list of a node without the Catalog service. Such a node has only `default`.
     pub(super) fn of_older_node(status: NodeStatus) -> Self {
         let described = status.description.as_ref();
         let copy = JournalCopy {
@@ -142,7 +142,7 @@ impl NodeList {
         NodeList { confirmed, ..self }
     }
 
-    /// The cluster id of `default`, if the caller may read that journal.
+    /// Returns the cluster id of `default`, if the caller may read that journal.
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         let default = self.journals.iter().find(|journal| journal.name.is_default())?;
         default.copies.first()?.cluster
@@ -190,7 +190,8 @@ fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField>
     })
 }
 
-/// The list that says which journals exist. Among equals it is that of the leader of `default`, which alone reports `members_done`.
+/// Chooses the list that decides which journals exist. Among equal lists it prefers the list from the leader of `default`, which alone
+/// reports `members_done`.
 fn best(lists: &[NodeList]) -> Option<&NodeList> {
     lists.iter().max_by_key(|list| {
         let leads = list.journals.iter().any(|journal| journal.members_done.is_some());
@@ -199,7 +200,7 @@ fn best(lists: &[NodeList]) -> Option<&NodeList> {
     })
 }
 
-/// The members of any journal. A node may occur many times.
+/// Returns the members of all journals. A node may occur many times.
 fn members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
     let journals = best(lists).into_iter().flat_map(|list| &list.journals);
     journals
@@ -207,13 +208,13 @@ fn members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
         .flat_map(|copy| &copy.members)
 }
 
-/// The members whose answer is not among `lists`, each once.
+/// Returns each member that has no list in `lists`, once.
 pub(super) fn unheard_members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
     let mut seen: std::collections::BTreeSet<_> = lists.iter().map(|list| &list.node).collect();
     members(lists).filter(move |member| seen.insert(&member.name))
 }
 
-/// `None` if no node answered.
+/// Merges the lists. Returns `None` if no node responded.
 pub(super) fn merge(lists: &[NodeList]) -> Option<JournalList> {
     let best = best(lists)?;
     // A removed node may still run. Its copies are stale.

@@ -1,31 +1,31 @@
-//! Whether a node that is alive, but tells nothing new, is cut off from the quorum.
+//! Detects a node that is alive but cut off from the quorum.
 //!
-//! A follower that lost its leader goes on sending marks, in good faith; only others can tell that more was
-//! committed. So a tail that stood still for a while asks them, and leaves a node that does not follow suit.
+//! A follower that has lost its leader keeps sending marks. Only the other nodes know that more has been committed. So a tail that makes no
+//! progress for a while asks a quorum, and leaves its node if that node does not catch up.
 //!
-//! Pure: knows no stream or clock.
+//! This module is pure: it knows no stream or clock.
 
 use redoubt_types::limits::{TAIL_DOUBT_AFTER, TAIL_SILENCE_MAX};
 use redoubt_types::{BootTime, Offset};
 
-/// What to do about a tail that may stand still.
+/// The action for a tail that may be stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubted {
-    /// Nothing.
+    /// Do nothing.
     Nothing,
     /// Ask a quorum where the tail is.
     Ask,
-    /// The node is cut off: a quorum stands at this tail, and the node has not told of it.
+    /// The node is cut off: a quorum has confirmed this tail, and the node has sent nothing new since.
     CutOff(Offset),
 }
 
-/// See the module's head.
+/// Tracks how long a tail has made no progress.
 #[derive(Debug)]
 pub(super) struct Doubt {
-    /// Where the tail stands still.
+    /// The tail's last known position.
     at: Offset,
     since: BootTime,
-    /// A confirmed tail beyond `at`, and when it was told.
+    /// A confirmed tail beyond `at`, and when it was received.
     owed: Option<(Offset, BootTime)>,
 }
 
@@ -38,7 +38,7 @@ impl Doubt {
         }
     }
 
-    /// Looks at the tail, which stands at `position`.
+    /// Returns the action for a tail that is now at `position`.
     pub(super) fn check(&mut self, position: Offset, now: BootTime) -> Doubted {
         if position != self.at {
             *self = Doubt::new(position, now);
@@ -53,7 +53,7 @@ impl Doubt {
         }
     }
 
-    /// A quorum stands at `tail`.
+    /// Records that a quorum has confirmed `tail`.
     pub(super) fn told(&mut self, tail: Offset, now: BootTime) {
         if tail > self.at {
             self.owed = Some((tail, now));

@@ -1,7 +1,7 @@
-//! A verified tail of the journal that goes on from another node when one fails, is silent or damaged.
+//! Reads a verified tail of the journal, and switches nodes when a node fails, falls silent or is damaged.
 //!
-//! What may be passed on is decided in [`verify`], when a node is given up that seems well in [`doubt`]; the task in
-//! [`reader`] carries it out.
+//! [`verify`] decides what may be delivered. [`doubt`] decides when to leave a node that seems healthy. The task in [`reader`] does the
+//! I/O.
 
 mod doubt;
 mod reader;
@@ -20,7 +20,7 @@ use redoubt_types::{Lineage, Offset};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 
-/// Events read ahead at most, whatever their bytes.
+/// The most events that are read ahead, whatever their size.
 const EVENTS_AHEAD_MAX: usize = 1024;
 
 /// How far a reader may get ahead of its consumer.
@@ -28,7 +28,7 @@ const EVENTS_AHEAD_MAX: usize = 1024;
 pub(crate) struct ReadAhead {
     /// The HTTP/2 window of its connection.
     pub(crate) window_bytes: u32,
-    /// Verified bytes that a tail queues.
+    /// The most verified bytes that a tail queues.
     prefetch_bytes: usize,
 }
 
@@ -42,7 +42,7 @@ impl ReadAhead {
         prefetch_bytes: ENTRY_PAYLOAD_BYTES_MAX / 2,
     };
 
-    /// The part of the queue that an event takes.
+    /// Returns the space that an event takes in the queue.
     fn room_of(self, event: &TailEvent) -> usize {
         match event {
             TailEvent::Entry(entry) => entry.bytes.len().min(self.prefetch_bytes),
@@ -51,13 +51,12 @@ impl ReadAhead {
     }
 }
 
-/// A verified tail: every event's payload CRC, offset continuity and chain continuity were checked, also across
-/// nodes. Failing, silent and damaged nodes are left for a while, and the tail goes on elsewhere at the same
-/// offset. While no node can serve, it tries for ever.
+/// A verified tail. It checks each payload's CRC and the continuity of offsets and chains, also across nodes. It backs off from failing,
+/// silent and damaged nodes, and continues at the same offset on another node. If no node can serve, it retries for ever.
 #[derive(Debug)]
 pub struct Tailer {
     items: mpsc::Receiver<Item>,
-    /// Room for bytes that are read ahead; given back as the consumer takes them.
+    /// The space for bytes that are read ahead. The consumer frees it by taking events.
     room: Arc<Semaphore>,
     read_ahead: ReadAhead,
     lineage: Option<Lineage>,
@@ -66,7 +65,7 @@ pub struct Tailer {
 }
 
 impl Tailer {
-    /// A tail that asks the node `first` before the others.
+    /// Starts a tail that asks the node `first` before the others.
     pub(crate) fn new(client: Client, first: usize, from: Offset, follow: bool) -> Self {
         let (sender, items) = mpsc::channel(EVENTS_AHEAD_MAX);
         let read_ahead = client.read_ahead;
@@ -83,10 +82,10 @@ impl Tailer {
         }
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits for the next event. After [`TailEvent::End`], every call returns `End` again. Cancel-safe.
     ///
     /// # Errors
-    /// [`TailError`], which is final: every further call returns it again. So is [`TailEvent::End`].
+    /// When the tail can't continue on any node. Every later call returns the same error.
     ///
     /// # Panics
     /// When the tail's task has panicked.
@@ -100,7 +99,7 @@ impl Tailer {
                 Some(Item::Event(event)) => {
                     self.room.add_permits(self.read_ahead.room_of(&event));
                     match (&event, &mut self.lineage) {
-                        // Verified before it was sent: it can't be refused here.
+                        // The task has already verified the step, so the push can't fail.
                         (TailEvent::Lineage(step), Some(lineage)) => drop(lineage.push(*step, step.from)),
                         (TailEvent::End, _) => self.ended = Some(Ok(TailEvent::End)),
                         _ => {}
@@ -116,7 +115,7 @@ impl Tailer {
         }
     }
 
-    /// The lineage as of the events that [`Tailer::next`] returned; `None` before the first.
+    /// Returns the lineage according to the events that [`Tailer::next`] has returned, or `None` before the first event.
     pub fn lineage(&self) -> Option<&Lineage> {
         self.lineage.as_ref()
     }

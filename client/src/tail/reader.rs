@@ -1,5 +1,5 @@
-//! The task of a tail: opens a stream at some node, has everything verified, and leaves the node for another
-//! one when it can't be trusted or does not answer.
+//! Runs a tail: opens a stream to a node and verifies every message. It switches to another node when the node can't be trusted or does not
+//! respond.
 
 use super::doubt::{Doubt, Doubted};
 use super::verify::{Marked, Received, Rejected, TailEvent, Verified, Verifier};
@@ -19,26 +19,26 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
-/// What the task tells the consumer.
+/// A message from the task to the consumer.
 #[derive(Debug)]
 pub(super) enum Item {
     /// The lineage at the wanted offset.
     Began(Lineage),
     /// An event.
     Event(TailEvent),
-    /// The end.
+    /// The final error.
     Failed(TailError),
 }
 
-/// Why a stream from one node is over.
+/// Why the stream from one node ended.
 enum Over {
     /// The node failed.
     Fault(Fault),
-    /// What it sent must not be passed on.
+    /// The node sent data that must not be delivered.
     Rejected(Rejected),
-    /// It refused.
+    /// The node refused.
     Refused(Refused),
-    /// The confirmed tail was reached, and no more is wanted.
+    /// The tail does not follow, and has reached the confirmed tail.
     Done,
     /// The consumer is gone.
     Dropped,
@@ -62,34 +62,34 @@ impl From<InvalidField> for Over {
     }
 }
 
-/// What a node said at the present position that lasts.
+/// The reason why a node can't serve the current position.
 #[derive(Clone, Debug)]
 enum Verdict {
     Damaged(String),
-    /// It is of another cluster, or lacks the journal.
+    /// The node belongs to another cluster, or lacks the journal.
     Foreign,
-    /// Its log begins later.
+    /// The node's log begins at this later offset.
     Trimmed(Offset),
-    /// It did not answer, which may not last.
+    /// The node did not respond. This may be temporary.
     Silent,
 }
 
-/// See the module's head.
+/// The task that reads and verifies one tail.
 pub(super) struct Reader {
     client: Client,
     follow: bool,
     verifier: Verifier,
     items: mpsc::Sender<Item>,
     room: Arc<Semaphore>,
-    /// The tail's own: a node whose copy is damaged may well be a good leader.
+    /// Separate from the client's health, because a node with a damaged copy may still be a good leader.
     health: Health,
     hunt: Hunt,
     verdicts: Vec<Option<Verdict>>,
-    /// Where the verdicts were given.
+    /// The position to which the verdicts apply.
     verdicts_at: Offset,
-    /// The present stream has told something that brings the tail on.
+    /// Whether the current stream has delivered a useful message.
     useful: bool,
-    /// No stream was of use since the last warning.
+    /// Whether a warning was logged and no stream has been useful since.
     warned: bool,
 }
 
@@ -129,7 +129,7 @@ impl Reader {
             };
             self.useful = false;
             let Err(over) = self.stream(node).await;
-            // What was verified ahead of the fault is good.
+            // The events verified before the fault are still valid.
             if self.pass_on().await.is_err() {
                 return;
             }
@@ -151,7 +151,7 @@ impl Reader {
         }
     }
 
-    /// Masks the node; the tail goes on elsewhere.
+    /// Backs off from the node, so that the tail continues on another.
     fn leave(&mut self, node: usize, why: &str) {
         let (endpoint, offset) = (
             self.client.inner.nodes.endpoint(node),
@@ -256,8 +256,8 @@ impl Reader {
         self.gone()
     }
 
-    /// Whether the position is trimmed for good. Each node trims by itself, so one that begins later says nothing of the others;
-    /// but a minority that does not answer keeps nobody waiting for what the rest have let go.
+    /// Returns an error if the position is trimmed for good. Each node trims independently, so one node's beginning says nothing about the
+    /// others. But the tail does not wait for a silent minority when the rest have trimmed the position.
     fn gone(&self) -> Option<TailError> {
         let (mut earliest, mut silent) = (None::<Offset>, 0);
         for verdict in &self.verdicts {
@@ -271,7 +271,7 @@ impl Reader {
         Some(TailError::BeforeBeginning { beginning })
     }
 
-    /// The node refused the position, and did not say what it has instead.
+    /// Handles a refusal of the position that does not say which range the node holds.
     async fn out_of_range(&mut self, node: usize, why: &str) -> Option<TailError> {
         let position = self.verifier.position();
         match self.client.describe_at(node, true, RPC_DEADLINE).await {
@@ -284,13 +284,13 @@ impl Reader {
                 self.judge(node, Verdict::Trimmed(d.beginning));
                 return self.gone();
             }
-            // It has it by now, or can't say.
+            // The node has the position by now, or gave no clear response.
             Ok(_) | Err(_) => self.leave(node, why),
         }
         None
     }
 
-    /// Runs one stream from `node` until it is over.
+    /// Runs one stream from `node` until it ends.
     async fn stream(&mut self, node: usize) -> Result<Infallible, Over> {
         let client = self.client.clone();
         let inner = &client.inner;
@@ -313,7 +313,7 @@ impl Reader {
         let mut doubt = Doubt::new(self.verifier.position(), heard_at);
         let mut asking: Option<BoxFuture<'_, Option<Offset>>> = None;
         loop {
-            // One timer per so often, not one per message; a coarse one will do.
+            // A coarse periodic timer is enough, and saves one timer per message.
             let mut tick = std::pin::pin!(inner.env.sleep(TAIL_SILENCE_MAX / 4));
             loop {
                 tokio::select! {
@@ -321,7 +321,7 @@ impl Reader {
                     message = messages.message() => {
                         let brings_on = self.take(node, message).await?;
                         self.pass_on().await?;
-                        // Read behind `pass_on`: the consumer's slowness is not the node's silence.
+                        // Read the clock after `pass_on`, so that a slow consumer does not count as a silent node.
                         if brings_on {
                             heard_at = inner.env.now();
                         }
@@ -358,7 +358,7 @@ impl Reader {
         }
     }
 
-    /// Has one message verified; returns whether it brings the tail on.
+    /// Verifies one message, and returns whether it was useful to the tail.
     async fn take(
         &mut self,
         node: usize,
@@ -394,7 +394,8 @@ impl Reader {
             None => return Err(Over::Fault(Fault("an event of the tail is empty".to_owned()))),
         }
         if !self.useful {
-            // Not before: a node that begins every stream and can't go on would be welcomed back each time.
+            // A start message does not reset the backoff. Otherwise a node that starts every stream and then fails would be retried too
+            // soon.
             self.useful = true;
             self.warned = false;
             self.health.answered(node);
@@ -403,7 +404,7 @@ impl Reader {
         Ok(true)
     }
 
-    /// Hands what was verified to the consumer, as far as there is room.
+    /// Passes the verified events to the consumer, and waits for space if necessary.
     async fn pass_on(&mut self) -> Result<(), Over> {
         while let Some(verified) = self.verifier.pop() {
             let item = match verified {

@@ -1,57 +1,55 @@
-//! What a tail may pass on.
+//! Decides what a tail may deliver.
 //!
-//! Promises: nothing is passed on whose checksum, offset or chain is wrong, and no byte behind a change of
-//! lineage ahead of that change; each change is passed on once. The position outlives streams: a stream from
-//! another node must continue exactly what was passed on, or it is a fork.
+//! It delivers nothing whose checksum, offset or chain is wrong. It delivers each lineage change once, and before the bytes that follow the
+//! change. The position outlives streams: a stream from another node must exactly continue the delivered bytes, or it is a fork.
 //!
-//! Pure: knows no stream, clock or node.
+//! This module is pure: it knows no stream, clock or node.
 
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_types::{Chain, Db, Epoch, Lineage, LineageStep, Offset, ReplId, Txid, WallTime, payload_crc};
 use std::collections::VecDeque;
 
-/// What a tail delivers.
+/// An event that a tail delivers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TailEvent {
     /// The next bytes of the stream.
     Entry(TailedEntry),
     /// The bytes from here on are written under another replid.
     Lineage(LineageStep),
-    /// Nothing more for now: all up to `tail` was delivered.
+    /// All bytes up to `tail` have been delivered, and there are no more for now.
     Mark {
         /// The journal's tail, as the node knows it.
         tail: Offset,
-        /// Chain of the stream before it.
+        /// The chain of the stream before `tail`.
         chain: Chain,
     },
-    /// All up to the confirmed tail was delivered, and no more was asked for. The last event.
+    /// The last event of a tail that does not follow. All bytes up to the confirmed tail have been delivered.
     End,
 }
 
-/// Verified bytes of whole groups, or of a part of a large one.
+/// Verified bytes: whole transactions, or a fragment of a large one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailedEntry {
     /// Offset of the first byte of `bytes`.
     pub start: Offset,
     /// The bytes, never empty.
     pub bytes: Bytes,
-    /// Chain of the stream behind the last of `bytes`.
+    /// The chain of the stream up to the end of `bytes`.
     pub chain_end: Chain,
     /// The epoch that wrote them.
     pub epoch: Epoch,
     /// The replid under which they were written.
     pub replid: ReplId,
-    /// Txid of the first group that ends in the entry; for a fragment that ends none, of its group. Counts
-    /// from the untrimmed entry's first byte.
+    /// The txid of the first transaction that ends in the untrimmed entry. If none ends there, the txid of the fragment's transaction.
     pub first_txid: Txid,
-    /// Groups that end in the untrimmed entry.
+    /// The number of transactions that end in the untrimmed entry.
     pub groups: u32,
     /// The database selected before the untrimmed entry's first byte.
     pub db: Db,
-    /// Whether the untrimmed entry's first byte begins a group.
+    /// Whether the untrimmed entry's first byte begins a transaction.
     pub at_group_start: bool,
-    /// The entry began before the wanted offset, and its head was cut off.
+    /// Whether the entry began before the wanted offset, so that its first bytes were cut off.
     pub trimmed: bool,
     /// When the writer captured it.
     pub captured: WallTime,
@@ -73,10 +71,10 @@ pub(crate) struct Received {
     pub(crate) captured: WallTime,
 }
 
-/// Something to pass on.
+/// An item that is ready for delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verified {
-    /// The lineage at the wanted offset, once.
+    /// The lineage at the wanted offset. It is delivered once.
     Began(Lineage),
     /// An event.
     Event(TailEvent),
@@ -85,38 +83,38 @@ pub(crate) enum Verified {
 /// Why a stream can't be trusted any further.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Rejected {
-    /// The node's copy, or what came of it, is damaged at the position.
+    /// The node's copy is damaged at the position, or the bytes were damaged in transit.
     Damaged(String),
     /// The node broke the protocol.
     Misbehaved(String),
-    /// The node holds another history than what was passed on.
+    /// The node's history differs from the delivered bytes.
     Forked(String),
 }
 
-/// Whether a mark says that the node has what was passed on.
+/// Whether a mark shows that the node has all delivered bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marked {
-    /// It has.
+    /// The node has them.
     Level,
-    /// It is behind: it can't serve, for now.
+    /// The node is behind, and can't serve for now.
     Behind,
 }
 
-/// See the module's head.
+/// Checks the messages of a tail's successive streams, and queues the verified events.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     /// The next byte that is wanted.
     position: Offset,
     /// Chain of the stream before `position`, once it is known.
     chain: Option<Chain>,
-    /// As passed on.
+    /// The lineage as delivered so far.
     lineage: Option<Lineage>,
-    /// Known steps behind `position`.
+    /// The known lineage steps after `position`.
     ahead: VecDeque<LineageStep>,
     out: VecDeque<Verified>,
-    /// The present stream's start was seen; holds the tail that it named.
+    /// The tail that the current stream's start message named, once that message has arrived.
     started: Option<Offset>,
-    /// Nothing on the present stream was compared with the chain yet.
+    /// Whether nothing on the current stream has been compared with the chain yet.
     fresh: bool,
 }
 
@@ -133,33 +131,33 @@ impl Verifier {
         }
     }
 
-    /// The next byte that is wanted.
+    /// Returns the offset of the next wanted byte.
     pub(crate) fn position(&self) -> Offset {
         self.position
     }
 
-    /// Chain of the stream before the position, once it is known.
+    /// Returns the chain of the stream before the position, once it is known.
     pub(crate) fn chain(&self) -> Option<Chain> {
         self.chain
     }
 
-    /// What is to be passed on next.
+    /// Removes and returns the next item to deliver.
     pub(crate) fn pop(&mut self) -> Option<Verified> {
         self.out.pop_front()
     }
 
-    /// A stream from the position on was opened, at whichever node.
+    /// Records that a new stream was opened at the position, on any node.
     pub(crate) fn opened(&mut self) {
         self.started = None;
         self.fresh = true;
     }
 
-    /// Whether everything up to the tail that the present stream began with was passed on.
+    /// Whether all bytes up to the tail in the current stream's start message have been verified.
     pub(crate) fn reached_tail(&self) -> bool {
         self.started.is_some_and(|tail| self.position >= tail)
     }
 
-    /// The first message of a stream.
+    /// Verifies the first message of a stream.
     pub(crate) fn start(&mut self, seen: &Lineage, tail: Offset) -> Result<(), Rejected> {
         if self.started.replace(tail).is_some() {
             return Err(Rejected::Misbehaved("a second start on one stream".to_owned()));
@@ -175,7 +173,7 @@ impl Verifier {
                 self.lineage = Some(lineage);
             }
             Some(lineage) => {
-                // One is a prefix of the other: the node may know of later steps, or be behind.
+                // One lineage must be a prefix of the other: the node may know later steps, or be behind.
                 let known: Vec<_> = lineage.steps().chain(&self.ahead).copied().collect();
                 if let Some((a, b)) = known.iter().zip(seen.steps()).find(|(a, b)| a != b) {
                     return Err(Rejected::Forked(format!("its lineage has {b:?}, not {a:?}")));
@@ -191,10 +189,10 @@ impl Verifier {
         self.pass_due_steps()
     }
 
-    /// A change of lineage, in its place in the stream.
+    /// Verifies a lineage change that arrives at its place in the stream.
     pub(crate) fn step(&mut self, step: LineageStep) -> Result<(), Rejected> {
         let lineage = self.begun()?;
-        // Already passed on, or to be passed on from what another stream's start told.
+        // The step is already delivered, or is queued because a start message named it.
         if lineage.steps().chain(&self.ahead).any(|known| *known == step) {
             return Ok(());
         }
@@ -211,7 +209,7 @@ impl Verifier {
         self.pass_due_steps()
     }
 
-    /// An entry.
+    /// Verifies an entry and queues it.
     pub(crate) fn entry(&mut self, e: Received) -> Result<(), Rejected> {
         let lineage = self.begun()?;
         let checked = !planted::on("h07_bad_record_passed_on") && !planted::on("h07_unverified_reads");
@@ -276,7 +274,7 @@ impl Verifier {
         self.pass_due_steps()
     }
 
-    /// A mark.
+    /// Verifies a mark, and queues it unless the node is behind.
     pub(crate) fn mark(&mut self, tail: Offset, chain: Chain) -> Result<Marked, Rejected> {
         self.begun()?;
         if tail < self.position {
@@ -303,12 +301,12 @@ impl Verifier {
         }
     }
 
-    /// Compares the chain that the node has before the position with that of what was passed on.
+    /// Compares the node's chain at the position with the chain of the delivered bytes.
     fn compare(&self, chain: Chain) -> Result<(), Rejected> {
         match self.chain {
             Some(known) if known != chain => {
                 let what = format!("its chain before {} is {chain}, not {known}", self.position);
-                // Within a stream it is the node's own earlier bytes that its chain contradicts.
+                // A mismatch later in a stream contradicts the node's own earlier bytes, so it is damage and not a fork.
                 Err(if self.fresh {
                     Rejected::Forked(what)
                 } else {

@@ -1,4 +1,4 @@
-//! What a tail passes on, and what it does not.
+//! Tests which messages a tail delivers and which it rejects.
 
 use super::verify::{Marked, Received, Rejected, TailEvent, Verified, Verifier};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ fn step(n: u8, from: usize) -> LineageStep {
     }
 }
 
-/// Replid 0 from the beginning, then `steps`.
+/// Returns a lineage that starts with replid 0, followed by `steps`.
 fn lineage(steps: &[LineageStep]) -> Lineage {
     let mut lineage = Lineage::new(id(0));
     for s in steps {
@@ -57,7 +57,7 @@ fn entry(from: usize, to: usize) -> Received {
     entry_of(0, from, to)
 }
 
-/// A verifier from `from` on, whose first stream has begun.
+/// Returns a verifier at `from` whose first stream has started.
 fn begun(from: usize, lineage: &Lineage) -> Verifier {
     let mut v = Verifier::new(off(from));
     v.opened();
@@ -70,7 +70,7 @@ fn reopen(v: &mut Verifier, lineage: &Lineage) -> Result<(), Rejected> {
     v.start(lineage, off(STREAM.len()))
 }
 
-/// What was passed on: `began` with its steps, bytes with their offset, steps with their replid.
+/// Drains the verified items as text: `began` with its number of steps, bytes with their offset, and steps with their epoch.
 fn passed(v: &mut Verifier) -> Vec<String> {
     let mut all = Vec::new();
     while let Some(verified) = v.pop() {
@@ -202,7 +202,7 @@ fn steps_up_to_the_wanted_offset_belong_to_the_beginning_and_later_ones_come_in_
     v.entry(entry_of(5, 6, 8)).unwrap();
     let all = ["began 4", "4 ef", "step 4 at 6", "step 5 at 6", "6 gh"];
     assert_eq!(passed(&mut v), all);
-    // The node may tell what its start told once more.
+    // The node may repeat a step that its start message named.
     v.step(step(5, 6)).unwrap();
     assert_eq!(passed(&mut v), [""; 0]);
 }
@@ -212,19 +212,19 @@ fn h15_each_step_is_passed_on_once_across_nodes_epochs_without_bytes_included() 
     let mut v = begun(0, &lineage(&[]));
     v.entry(entry(0, 4)).unwrap();
     v.step(step(1, 4)).unwrap();
-    // A node that lags: it tells of step 1 later.
+    // A lagging node sends step 1 later.
     reopen(&mut v, &lineage(&[])).unwrap();
     v.step(step(1, 4)).unwrap();
     v.step(step(2, 4)).unwrap();
     v.entry(entry_of(2, 4, 6)).unwrap();
-    // One that is ahead: its start tells of step 3, which lies in the future, and of step 4.
+    // A node that is ahead names the future steps 3 and 4 in its start message.
     reopen(
         &mut v,
         &lineage(&[step(1, 4), step(2, 4), step(3, 8), step(4, 8)]),
     )
     .unwrap();
     v.entry(entry_of(2, 6, 8)).unwrap();
-    // And a lagging one again.
+    // A lagging node again.
     reopen(&mut v, &lineage(&[step(1, 4), step(2, 4)])).unwrap();
     v.step(step(3, 8)).unwrap();
     v.step(step(4, 8)).unwrap();

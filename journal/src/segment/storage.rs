@@ -1,4 +1,4 @@
-//! The handle that everything above the disk uses.
+//! Provides the handle through which the rest of the node uses its storage.
 
 use super::files::damage::Rot;
 use super::files::file;
@@ -26,14 +26,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A node's log, vote and identity. Cheap to clone; when the last clone is dropped, work stops as in a crash.
+/// A node's log, vote and identity. Cheap to clone. When the last clone is dropped, work stops as in a crash.
 ///
 /// ```text
 /// append, save_vote, truncate_after, save_identity ─▶ one ordered queue ─▶ write ─▶ sync ─▶ done, in order
 ///     └─ readable at once (memory) ─▶ readable from the file once written
 /// ```
 ///
-/// Nothing here bounds the queue: submitters do, by waiting for `done`.
+/// The storage does not bound the queue. Submitters bound it by waiting for `done`.
 #[derive(Clone)]
 pub struct Storage {
     handle: Arc<Handle>,
@@ -45,15 +45,15 @@ struct Handle {
     env: Env,
 }
 
-/// Records being collected.
+/// The records that a read has collected so far.
 struct Read {
     records: Vec<LogRecord>,
-    /// Bytes of payload that still fit.
+    /// The payload bytes that still fit.
     left: u64,
 }
 
 impl Read {
-    /// Adds `part`, unless it doesn't fit behind what there is; returns whether more may follow.
+    /// Adds `part` if it fits or is the first part. Returns whether more may follow.
     fn add(&mut self, part: Vec<LogRecord>) -> bool {
         let bytes: u64 = part.iter().map(|r| r.payload.len() as u64).sum();
         if bytes > self.left && !self.records.is_empty() {
@@ -64,7 +64,7 @@ impl Read {
         self.left > 0
     }
 
-    /// What was read, or the error if that is nothing.
+    /// Returns the records that were read, or `error` if there are none.
     fn or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
         if self.records.is_empty() {
             Err(error)
@@ -89,11 +89,10 @@ impl std::fmt::Debug for Storage {
 }
 
 impl Storage {
-    /// Locks `dir`, formats it for the node called `name` when it is empty, and recovers what is in it.
-    /// Blocks.
+    /// Locks `dir`, formats it for the node `name` if it is empty, and recovers its contents. Blocks.
     ///
     /// # Errors
-    /// Whatever makes it unsafe to go on; nothing in the directory is changed then.
+    /// When it is not safe to continue. The stored data is then left unchanged.
     pub fn open(
         env: &Env,
         dir: &Path,
@@ -107,7 +106,7 @@ impl Storage {
         let shared = core.shared.clone();
         let reader = Reader::new(env.files().clone(), dir.to_owned(), shared, Some(summaries));
         let reads = if options.execution == Execution::Threads {
-            // Before anything is appended: else a fresh log would begin with no room.
+            // Make the spares before the first append, or a new log would start without reserved space.
             core.space
                 .complete()
                 .map_err(OpenError::io("make spare segments in", dir))?;
@@ -126,72 +125,72 @@ impl Storage {
         Ok((Storage { handle }, recovered))
     }
 
-    /// Reads all files again, to see whether they still can be read; `pace` hears of the bytes as they are read and says
-    /// whether to go on. What is damaged is noted, as if a reader had met it; a damaged copy of the vote or the identity is
-    /// mended at once. Blocks; not for [`Execution::Manual`], whose turns would be missing.
+    /// Rereads all files to find corruption, and records it as if a reader had found it. A damaged copy of the vote or the identity is
+    /// repaired at once. `pace` gets the size of each read and returns whether to continue.
+    ///
+    /// Blocks. Do not use it with [`Execution::Manual`], where nothing would process the queue.
     pub fn check(&self, pace: &mut dyn FnMut(u64) -> bool) -> Checked {
         background::check(&self.handle.core, pace, || self.work())
     }
 
-    /// Merges one run of small editlogs, if there is one; `pace` hears of the bytes as they are read and written, and says
-    /// whether to go on. Blocks.
+    /// Merges one run of small editlogs, if there is one. `pace` gets the size of each read and write, and returns whether to continue.
+    /// Blocks.
     pub fn merge(&self, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
         background::merge(&self.handle.core, pace)
     }
 
-    /// What went wrong on the disk since the storage was opened.
+    /// Returns the counts of damage and repairs since the storage was opened.
     pub fn tally(&self) -> DiskTally {
         *lock(&self.handle.core.tally)
     }
 
-    /// Bytes of the log's files.
+    /// Returns the total size of the log's files.
     ///
     /// # Errors
-    /// When they can't be listed.
+    /// When the files can't be listed or measured.
     pub fn bytes(&self) -> io::Result<u64> {
         file::bytes_in(&**self.handle.env.files(), &self.handle.core.dir)
     }
 
-    /// Whether syncs have taken long for a while.
+    /// Whether syncs have been slow for a while.
     pub fn is_slow(&self) -> bool {
         lock(&self.handle.core.sync_times).is_slow(self.handle.env.now())
     }
 
-    /// How much room the disk has for more.
+    /// Returns a receiver that follows how much space the log has.
     pub fn room(&self) -> watch::Receiver<Room> {
         self.handle.core.space.room()
     }
 
-    /// Whether `bytes` of what will give the disk room still fit, though there is [`Room::None`].
+    /// Whether `bytes` of entries that free disk space still fit, even at [`Room::None`].
     pub fn has_last_room(&self, bytes: u64) -> bool {
         self.handle.core.space.has_last_room(bytes)
     }
 
-    /// Whether the disk refused what the log asked it for last.
+    /// Whether the disk refused the log's last request for space.
     pub fn is_refused(&self) -> bool {
         self.handle.core.space.is_refused()
     }
 
-    /// How much room the next base will need: the log leaves it, as far as there is that much.
+    /// Sets how much space the next base will need. The log leaves that much free, if the disk has it.
     pub fn keep_room_for(&self, next_base: NextBase) {
         self.handle.core.space.keep_for(next_base);
     }
 
-    /// The storage is about to be closed: what waits for room on a full disk fails at once, instead of keeping others waiting.
+    /// Prepares for closing: calls that wait for space on a full disk now fail at once, so that they delay nothing else.
     pub fn hurry(&self) {
         self.handle.core.space.ends();
     }
 
-    /// Becomes `Some` with the first damage that is found. The next opening repairs it.
+    /// Returns a receiver that becomes `Some` with the first corruption found. The next start repairs it.
     pub fn rot(&self) -> watch::Receiver<Option<Rot>> {
         self.handle.core.rot.subscribe()
     }
 
-    /// Appends `records`, which follow the log's last. They are readable on return and durable once `done` is
-    /// called.
+    /// Appends `records`, which must follow the log's last record. They are readable on return, and durable once `done` is called.
     ///
     /// # Panics
-    /// When they do not follow: only a bug of the caller can do that.
+    /// When the records do not follow the last one, which is a bug in the caller.
     pub fn append(&self, records: Vec<LogRecord>, done: Done) {
         if let Some(r) = records.iter().find(|r| r.payload.len() > PAYLOAD_BYTES_MAX) {
             let what = format!(
@@ -212,15 +211,14 @@ impl Storage {
         self.work();
     }
 
-    /// Saves the vote: `done` is called once both slots hold it (H5), and everything submitted before is
-    /// durable.
+    /// Saves the vote. `done` is called once both slots hold it (H5) and all earlier operations are durable.
     pub fn save_vote(&self, vote: Vote, done: Done) {
         self.handle.core.submit(Op::Vote(vote, done));
         self.work();
     }
 
-    /// Removes every record behind `last_kept`; all, when it is `None`. They are gone for readers on return,
-    /// and for ever once `done` is called.
+    /// Removes every record after `last_kept`, or all records if it is `None`. Readers stop seeing them on return. The removal is durable
+    /// once `done` is called.
     pub fn truncate_after(&self, last_kept: Option<u64>, done: Done) {
         let first_removed = last_kept.map_or(0, |i| i + 1);
         self.handle.core.submit_with(|log| {
@@ -230,64 +228,63 @@ impl Storage {
         self.work();
     }
 
-    /// Has the log begin behind `trimmed`, of which and all before `state` is what the log had made of the state machine: that is
-    /// what [`Recovered::beginning`] gives from then on. A log that does not reach so far is empty afterwards, and goes on there. What
-    /// is trimmed is gone for readers on return, and for ever once `done` is called; its files go some time later.
+    /// Trims the log so that it begins after `trimmed`. `state` is the state machine at that record, and [`Recovered::beginning`] returns
+    /// it from now on. A log that ends earlier becomes empty, and continues after `trimmed`.
+    ///
+    /// When `done` is called, the trim is durable and readers no longer see the records. Their files are removed later.
     pub fn begin_behind(&self, trimmed: LogId, state: Vec<u8>, done: Done) {
         self.handle.core.submit(Op::Begin { trimmed, state, done });
         self.work();
     }
 
-    /// The last record that is trimmed.
+    /// Returns the last trimmed record.
     pub fn trimmed(&self) -> Option<LogId> {
         lock(&self.handle.core.shared).ids.before
     }
 
-    /// The first record of each file: behind the one before it the log can be made to begin.
+    /// Returns the first index of each file. The log can be trimmed to begin at any of them.
     pub fn starts(&self) -> Vec<u64> {
         let starts = lock(&self.handle.core.shared).starts();
         starts.into_iter().map(|(_, first)| first).collect()
     }
 
-    /// Removes the files of what was trimmed, as a thread does with [`Execution::Threads`]. Returns how many. Blocks.
+    /// Removes the files of trimmed editlogs, as a worker does with [`Execution::Threads`]. Returns their number. Blocks.
     pub fn remove_trimmed(&self) -> usize {
         background::remove_trimmed(&self.handle.core, &mut |_| true)
     }
 
-    /// Notes that everything up to `committed` is committed. Has no sync of its own: it rides with the next
-    /// batch, or with the mark that is written when the log goes idle. So a restart may find an older one,
-    /// never a newer one (H8).
+    /// Notes that everything up to `committed` is committed. This causes no sync: it is written with the next batch, or with the mark of an
+    /// idle log. A restart may therefore find an older value, but never a newer one (H8).
     pub fn save_committed(&self, committed: LogId) {
         self.handle.core.submit_committed(committed.index + 1);
         self.work();
     }
 
-    /// Keeps `value` under `key` beside the log. It may be lost at any time: only what can be had again from the log may be
-    /// kept so.
+    /// Stores `value` under `key` in the metadata. It may be lost at any time, so it must be rebuildable from the log.
     pub fn keep(&self, key: Vec<u8>, value: Vec<u8>) {
         self.handle.core.submit(Op::Keep { key, value });
         self.work();
     }
 
-    /// Forgets what was kept under `key`.
+    /// Removes `key` from the metadata.
     pub fn forget(&self, key: Vec<u8>) {
         self.handle.core.submit(Op::Forget { key });
         self.work();
     }
 
-    /// Forgets all keys from `from` to `to`, both included. It is queued like a write, and does not block.
+    /// Removes all metadata keys from `from` to `to`, inclusive. It is queued like a write, and does not block.
     pub fn forget_between(&self, from: Vec<u8>, to: Vec<u8>) {
         self.handle.core.submit(Op::ForgetBetween { from, to });
         self.work();
     }
 
-    /// The last of the keys from `from` to `to`, both included, and what was kept under it, whenever that was: the caller
-    /// checks it. Blocks for a read of the disk.
+    /// Returns the last metadata key from `from` to `to`, inclusive, with its value. The value may be of any age, so the caller must check
+    /// it. Blocks for a disk read.
     pub fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
         self.handle.core.kept(from, to)
     }
 
-    /// Saves the identity, as [`Storage::save_vote`] does the vote.
+    /// Saves the identity, with the same guarantees as [`Storage::save_vote`].
     pub fn save_identity(&self, identity: Identity, done: Done) {
         let bytes = encode_identity(&identity).len();
         if bytes > SLOT_PAYLOAD_BYTES_MAX {
@@ -298,25 +295,25 @@ impl Storage {
         self.work();
     }
 
-    /// Ends in order: everything submitted is durable and the log marked when `done` is called, the directory
-    /// is unlocked, and later operations fail. On a full disk the mark may be left out.
+    /// Closes the storage cleanly. When `done` is called, all submitted operations are durable, the log ends with a mark, and the directory
+    /// is unlocked. Later operations fail. On a full disk the mark may be missing.
     pub fn close(&self, done: Done) {
         self.hurry();
         self.handle.core.submit(Op::Close(done));
         self.work();
     }
 
-    /// Records from `start` up to `end` (exclusive), with `max_bytes` of payload at most but at least one
-    /// record if there is any. Empty when `start` is behind the log's end.
+    /// Returns the records from `start` up to `end` (exclusive): at most `max_bytes` of payload, but at least one record if any exists. The
+    /// result is empty if `start` is past the last record.
     ///
     /// # Errors
-    /// When not even the first can be read.
+    /// When the first record can't be read.
     pub async fn read(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<LogRecord>, ReadError> {
         let mut read = Read {
             records: Vec::new(),
             left: max_bytes,
         };
-        // The range may go on from the files into memory, and memory moves on while files are read.
+        // The range may continue from the files into the cache, and the cache may evict records while the files are read.
         loop {
             let next = read.records.last().map_or(start, |r| r.id.index + 1);
             let files_end = {
@@ -333,7 +330,7 @@ impl Storage {
                     read.add(cached);
                     return Ok(read.records);
                 }
-                // What is cached may not be in a file yet.
+                // Read the files only up to the cache, because cached records may not be in a file yet.
                 log.cache.first_index().map_or(end, |from| end.min(from))
             };
             let part = match self.read_files(next, files_end, read.left).await {
@@ -358,7 +355,7 @@ impl Storage {
         read
     }
 
-    /// As [`Storage::read`], but only from memory: `None` when that doesn't hold `start`.
+    /// Works like [`Storage::read`], but only from memory. Returns `None` if `start` is not cached.
     pub fn read_cached(&self, start: u64, end: u64, max_bytes: u64) -> Option<Vec<LogRecord>> {
         let log = lock(&self.handle.core.shared);
         let end = end.min(log.ids.end);
@@ -368,55 +365,54 @@ impl Storage {
         log.cache.get(start, end, max_bytes)
     }
 
-    /// The last record's id, durable or not.
+    /// Returns the last record's id, whether or not it is durable.
     pub fn last_log_id(&self) -> Option<LogId> {
         lock(&self.handle.core.shared).ids.last()
     }
 
-    /// The first record's index; of a log that is empty since all of it was trimmed, that of the first one to come.
+    /// Returns the first record's index. If the whole log was trimmed, returns the index that the next record will get.
     pub fn first_index(&self) -> Option<u64> {
         let shared = lock(&self.handle.core.shared);
         let to_come = || shared.ids.before.map(|before| before.index + 1);
         shared.ids.first_index().or_else(to_come)
     }
 
-    /// The id of the record at `index`. Needs no disk.
+    /// Returns the id of the record at `index`, without reading the disk.
     pub fn log_id_at(&self, index: u64) -> Option<LogId> {
         lock(&self.handle.core.shared).ids.get(index)
     }
 
-    /// Becomes `Some` when a write or sync failed, which is final: the process must end.
+    /// Returns a receiver that becomes `Some` when a write or sync fails. That is fatal: the process must end.
     pub fn failed(&self) -> watch::Receiver<Option<Failure>> {
         self.handle.core.failed.subscribe()
     }
 
-    /// Works off one batch of what was submitted, for [`Execution::Manual`]; returns how many operations it
-    /// held, 0 when there was nothing to do.
+    /// Processes one batch of submitted operations, for [`Execution::Manual`]. Returns their number, or 0 if the queue was empty.
     pub fn turn(&self) -> usize {
         self.handle.core.turn()
     }
 
-    /// Writes and syncs the mark that an idle log gets, and the file beside it, for [`Execution::Immediate`] and
-    /// [`Execution::Manual`], which know no time.
+    /// Writes and syncs an idle log's mark and the file `end`. It is for [`Execution::Immediate`] and [`Execution::Manual`], which have no
+    /// timers.
     pub fn idle(&self) {
         self.handle.core.idle();
         self.handle.core.testify(Duration::ZERO);
     }
 
-    /// Makes a spare, or a part of one, as a thread does with [`Execution::Threads`].
+    /// Does one step of making spares, as a worker does with [`Execution::Threads`].
     #[cfg(test)]
     pub(crate) fn provide(&self) -> io::Result<bool> {
         self.handle.core.space.provide()
     }
 
-    /// Opens the file of a segment, as a reader does.
+    /// Opens an editlog's file, as a reader does.
     #[cfg(test)]
     pub(crate) fn open_segment(&self, number: u32) -> Arc<dyn redoubt_env::files::File> {
         let (core, files) = (&self.handle.core, self.handle.env.files());
         super::log::locate::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
     }
 
-    /// What submitters, writer and reader share, for tests.
+    /// Lets a test inspect the state that submitters, the writer and the reader share.
     #[cfg(test)]
     pub(crate) fn with_shared(&self, look: impl FnOnce(&super::log::state::Shared)) {
         look(&lock(&self.handle.core.shared));

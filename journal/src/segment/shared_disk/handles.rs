@@ -1,8 +1,8 @@
-//! Handles of writable files that close while they are unused, and open again on demand.
+//! Handles of writable files that close while they are unused, and reopen on demand.
 //!
-//! - A file closes only when all its writes are synced. The kernel may forget a write error of a file that nobody has open.
-//! - A handle whose name is removed or replaced is *detached*: it stays open, and never opens the name's next file.
-//! - Reopening creates nothing. If somebody else removed the file, the call fails.
+//! - A file closes only when all its writes are synced, because the kernel may forget a write error of a file that nobody has open.
+//! - A handle whose name is removed or replaced is *detached*. It stays open, and never opens a later file of that name.
+//! - Reopening never creates a file. If another program removed the file, the call fails.
 
 use crate::segment::mutex::lock;
 use crate::workers::Duty;
@@ -14,17 +14,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// The system, or this process, has no file descriptor left.
+/// The errors for a system, and for a process, that has no file descriptor left.
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
-/// How long a file waits for one. Long enough for the other journals to close theirs.
+/// How long an open waits for a file descriptor. It is long enough for the other journals to close theirs.
 const DESCRIPTOR_PATIENCE: Duration = Duration::from_secs(30);
 const OPEN_AGAIN: Duration = Duration::from_millis(100);
 
 /// All handles that are not detached.
 pub(super) struct Handles {
     env: Env,
-    /// Never held during I/O, or while waiting for a handle: all journals share it.
+    /// All journals share this lock, so it is never held during I/O or while waiting for a handle.
     by_path: Mutex<BTreeMap<PathBuf, Vec<Weak<Handle>>>>,
     closer: Duty,
     close_every: Duration,
@@ -37,16 +37,16 @@ pub(super) struct Handle {
 }
 
 struct Descriptor {
-    /// `None` while it is detached.
+    /// `None` while the handle is detached.
     path: Option<PathBuf>,
-    /// `None` while it is closed.
+    /// `None` while the file is closed.
     file: Option<Arc<dyn File>>,
     was_used: bool,
     is_synced: bool,
     sync_failed: bool,
 }
 
-/// Detached handles, each with the rest of its path.
+/// Detached handles, each with its path relative to the detached file or directory.
 type Detached = Vec<(PathBuf, Arc<Handle>)>;
 
 impl Handles {
@@ -109,7 +109,7 @@ impl Handles {
         detached
     }
 
-    /// Tells detached handles that their file or directory is now called `path`.
+    /// Reattaches detached handles whose file or directory is now called `path`.
     pub(super) fn attach(&self, detached: Detached, path: &Path) {
         for (rest, handle) in detached {
             self.name(&handle, path.iter().chain(&rest).collect());
@@ -127,7 +127,7 @@ impl Handles {
         Ok(descriptor.file.insert(file).clone())
     }
 
-    /// Waits out a shortage of file descriptors. An error would be a failed write, which closes the journal's copy.
+    /// Opens a file, and waits if no file descriptor is free. An error would count as a failed write, which closes the journal's copy.
     pub(super) fn open_patiently(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let until = self.env.now().plus(DESCRIPTOR_PATIENCE);
         loop {
@@ -154,7 +154,7 @@ impl Handles {
 }
 
 impl Handle {
-    /// Returns whether the file is closed now.
+    /// Closes the file if it is synced and unused. Returns whether it is now closed.
     fn close_if_unused(&self) -> bool {
         let Ok(mut descriptor) = self.descriptor.try_lock() else {
             return false;

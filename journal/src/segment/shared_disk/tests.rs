@@ -7,7 +7,7 @@ fn shared(env: &Env, dir: &Path, close_every: Duration) -> SharedFiles {
     SharedFiles::new(env, lock_dir(&**env.files(), dir).unwrap(), close_every).unwrap()
 }
 
-/// Lets two periods pass. Returns how many files stay open.
+/// Simulates two idle periods. Returns how many files stay open.
 fn rest(files: &SharedFiles) -> usize {
     files.handles.close_unused();
     files.handles.close_unused()

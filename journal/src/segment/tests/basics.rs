@@ -1,4 +1,4 @@
-//! What was appended reads back, before and after it is durable, closed and opened.
+//! Tests that appended records can be read: before and after they are durable, and after the storage is reopened.
 
 use super::*;
 use proptest::prelude::*;
@@ -259,7 +259,7 @@ fn losing_the_metadata_costs_a_rescan_and_garbage_in_it_too() {
         let mut bad = value.clone();
         bad[i % value.len()] ^= 4;
         garbage.put(key, &bad).unwrap();
-        // A whole summary, but another segment's.
+        // A valid summary, but of another editlog.
         mixed.put(key, &all[(i + 1) % all.len()].1).unwrap();
     }
     assert_eq!(reads(Arc::new(garbage)), without);
@@ -349,7 +349,7 @@ fn the_identity_is_kept_and_another_nodes_is_refused() {
     drop(storage);
     node.files.power_cut(4);
     assert_eq!(node.open().unwrap().1.identity, identity);
-    // Segments of one node in another's directory.
+    // Put one node's editlog in another node's directory.
     let other = Node::new(2);
     drop(other.open().unwrap());
     other.files.put(&node.segment(1), &node.bytes(&node.segment(1)));
@@ -384,9 +384,9 @@ fn a_lost_file_is_missed_and_a_strange_one_is_not_formatted_over() {
         let name = path.file_name().unwrap().to_string_lossy();
         let as_it_should = match &*name {
             "identity" | "vote" => matches!(error, Some(OpenError::Missing { .. })),
-            // A witness only: it is made anew.
+            // This file is only a witness, so it is recreated.
             "end" => error.is_none(),
-            // Others have what was in it.
+            // Peers have the lost records.
             _ => matches!(error, Some(OpenError::Rot { .. })),
         };
         assert!(as_it_should, "{path:?}: {error:?}");
@@ -406,7 +406,7 @@ fn where_the_records_of_sealed_segments_lie_is_not_kept_in_memory() {
     };
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 200, 900);
-    // Into a sealed segment, so that a part of it is replaced.
+    // Truncate into a sealed editlog, so that a part of it is replaced.
     storage.truncate_after(Some(150), Answer::default().done());
     fill(&storage, 2, 151, 400, 900);
     let want = read_all(&storage).unwrap();
@@ -428,7 +428,7 @@ fn where_the_records_of_sealed_segments_lie_is_not_kept_in_memory() {
         assert!(read == want[index as usize..=index as usize], "record {index}");
     }
     drop(storage);
-    // What is lost while the node runs is had from the files.
+    // If the summaries are lost while the node runs, the places come from the files.
     let (storage, _) = node.open().unwrap();
     for (key, _) in node.metadata.all() {
         node.metadata.remove(&key).unwrap();

@@ -1,17 +1,17 @@
-//! Any bit of any file changes, any file ends anywhere, or is gone: nothing wrong is ever read, and with others that have the
-//! log it is whole again, or the node says that it can't be the voter that it was.
+//! Flips any bit of any file, shortens any file, or removes it. No wrong data may ever be read. The node must either repair itself from its
+//! peers, or refuse to continue as the same voter.
 
 use super::repair::{patched, try_heal};
 use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 use std::collections::BTreeMap;
 
-/// How often a node is opened until it is whole.
+/// The maximum number of starts that a node needs to repair itself.
 const TIMES: usize = 9;
-/// Damages that are tried.
+/// The number of random cases.
 const CASES: u64 = 10_000;
 
-/// What befalls a file.
+/// A kind of damage to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Harm {
     BitFlipped,
@@ -19,16 +19,16 @@ enum Harm {
     Gone,
 }
 
-/// What came of it.
+/// The result of the damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// Found, and closed with another node's records.
+    /// Detected, and repaired with another node's records.
     Repaired,
-    /// Found, and made again from what the node itself has.
+    /// Detected, and restored from the node's own data.
     Mended,
-    /// Found, and the node refuses to be a voter.
+    /// Detected, and the node refuses to be a voter.
     Refused,
-    /// Bytes that say nothing.
+    /// The damage hit only unused bytes.
     NothingLost,
 }
 
@@ -51,10 +51,10 @@ const VOTE: Vote = Vote {
     committed: true,
 };
 
-/// Files and what is in them.
+/// Files and their contents.
 type Contents = Vec<(PathBuf, Vec<u8>)>;
 
-/// What a quiet node has on its disk after a life in which something was repaired.
+/// Returns the files, metadata and log of an idle node whose history includes a repair.
 fn template() -> (Contents, Vec<KeyValue>, Vec<LogRecord>) {
     let (node, _) = patched();
     let (storage, _) = node.open().unwrap();
@@ -71,7 +71,7 @@ fn template() -> (Contents, Vec<KeyValue>, Vec<LogRecord>) {
     (contents(&node), node.metadata.all(), log)
 }
 
-/// All that is on the disk, but the lock.
+/// Returns all files except the lock.
 pub(super) fn contents(node: &Node) -> Contents {
     let paths = node.files.paths().into_iter().filter(|p| !p.ends_with("LOCK"));
     paths.map(|p| (p.clone(), node.bytes(&p))).collect()
@@ -97,20 +97,20 @@ fn harm(node: &Node, path: &Path, random: &mut Random) -> Harm {
     }
 }
 
-/// Every record that can be read is the one that was written.
+/// Asserts that every readable record is the one that was written.
 fn nothing_wrong_is_read(storage: &Storage, log: &[LogRecord]) {
     for want in log {
         let index = want.id.index;
         match ready(storage.read(index, index + 1, u64::MAX)) {
             Ok(read) => assert!(read == [want.clone()], "record {index} is another one"),
-            // Also where the file is gone: others have what was in it.
+            // This includes a missing file, whose records peers have.
             Err(ReadError::Damaged { .. }) => {}
             Err(e) => panic!("{e}"),
         }
     }
 }
 
-/// Whether a check that reads everything and changes nothing finds damage.
+/// Whether a full read-only check finds damage.
 fn is_found(node: &Node) -> bool {
     let env = Env::real().with_files(Arc::new(node.files.clone()));
     match Salvage::open(&env, Path::new(DIR), &MapMetadata::default(), &mut |_| {}) {
@@ -119,7 +119,7 @@ fn is_found(node: &Node) -> bool {
     }
 }
 
-/// Opens the node, and reads all of it, so many times at most, with another node's records where it wants them.
+/// Opens and scrubs the node until it is intact, at most `times` times. Fills its gaps from `log`, which stands for a peer.
 pub(super) fn healed(
     node: &Node,
     log: &[LogRecord],
@@ -129,7 +129,7 @@ pub(super) fn healed(
     for _ in 0..times {
         match node.open() {
             Ok((storage, recovered)) => {
-                // A start believes the summaries of sealed segments; what rotted there is found by reading it.
+                // A start trusts the summaries of sealed editlogs, so only a scrub finds their corruption.
                 if storage.check(&mut |_| true).rot.is_empty() {
                     return Ok((storage, recovered, closed));
                 }
@@ -168,7 +168,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
                 .for_each(|(k, v)| node.metadata.put(k, v).unwrap());
         }
         let (path, _) = &files[random.below(files.len() as u64) as usize];
-        // A node that runs while it happens, and has little of it in memory.
+        // In half of the cases the node runs during the damage, with few records in its cache.
         let running = (random.below(2) == 0).then(|| node.open().unwrap().0);
         let harm = harm(&node, path, &mut random);
         if let Some(storage) = running {
@@ -198,7 +198,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
                 }
             }
             Err(e) => {
-                // One copy can be made again from the other; without both, the node can't know what it has promised.
+                // One copy can be restored from the other. Without both, the node does not know its identity or its vote.
                 let of_whom = name == "vote" || name == "identity";
                 assert!(of_whom && harm != Harm::BitFlipped, "{what}: {e}");
                 assert!(
@@ -218,14 +218,14 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
     for ((kind, harm), outcomes) in &table {
         println!("  {kind}, {harm:?}: {outcomes:?}");
     }
-    // Bits that say nothing are those of the zeros that no record lies in, or that fill one up to a multiple of eight bytes; a
-    // copy has none, all of it is checked.
+    // The only unused bytes are the zeros after the records, and those that pad a record to a multiple of eight bytes. A file with
+    // redundant copies has none, because its checksums cover all of it.
     let lost_nothing = table
         .iter()
         .filter(|(_, o)| o.contains_key(&Outcome::NothingLost));
     assert!(lost_nothing.clone().all(|((kind, harm), _)| match kind.as_str() {
         "editlog" | "merged editlog" => *harm != Harm::Gone,
-        // Nothing lies in it any more.
+        // This file is obsolete.
         "used" => true,
         kind => kind == "patch" && *harm == Harm::BitFlipped,
     }));
@@ -252,7 +252,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
     }
 }
 
-/// A log that was quiet long ago, and then had `count` records more.
+/// Writes a log, saves the file `end`, and then appends `count` records that `end` does not cover.
 fn written_since(node: &Node, count: u64) -> Vec<LogRecord> {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 5, 100);
@@ -293,7 +293,7 @@ fn a_file_that_is_cut_short_anywhere_behind_an_old_witness_or_lost_is_had_again_
                 log.len()
             );
         } else {
-            // Behind the witness nothing tells of what was there: docs/disk-format.md, "What remains".
+            // A loss after the position in `end` has no witness: see docs/disk-format.md, "What remains".
             assert!(read.len() >= 5 && log.starts_with(&read), "cut at {cut}");
             assert!(recovered.last.is_some());
         }
@@ -311,7 +311,7 @@ fn the_witness_is_never_old_while_the_log_is_in_use() {
     let (mut testimonies, mut last) = (0, node.bytes(&beside));
     let env = Env::real();
     let (began, (_pauses, pause)) = (env.now(), std::sync::mpsc::channel::<()>());
-    // As a lease is renewed: never quiet for a second.
+    // Append like a lease that is renewed, so that the log is never idle for a second.
     for n in 0.. {
         let (done, answered) = std::sync::mpsc::channel();
         storage.append(

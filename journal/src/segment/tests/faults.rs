@@ -1,5 +1,5 @@
-//! Every call that a storage makes is made to fail once, of all that it does in its life: what was answered is there, the
-//! vote never goes back, whatever failed says so, and nothing panics.
+//! Makes each file system call of a storage's whole history fail once. Acknowledged data must survive, the vote must never revert, failed
+//! operations must report an error, and nothing may panic.
 
 use super::history::Act;
 use super::world::World;
@@ -14,8 +14,8 @@ fn append(sizes: &[usize], new_term: bool) -> Act {
     }
 }
 
-/// A life in which everything happens: a first start, a bootstrap, votes, appends, rolls, truncations, marks, an ordered
-/// end, starts with and without a torn end, rot, its repair, a start with the patch, and merges before and after.
+/// Returns a history with every kind of event: a first start, a bootstrap, votes, appends, rolls, truncations, marks, a clean close, starts
+/// with and without a torn end, corruption, its repair, a start with the patch, and merges before and after.
 fn life() -> Vec<Act> {
     let grow = |times: usize| {
         let act = |i| [append(&[700, 10 * i, 2000], i == 1), Act::Turn];
@@ -23,7 +23,7 @@ fn life() -> Vec<Act> {
     };
     let torn = [
         append(&[900, 900, 900], true),
-        // The write itself: a first part of it is in the page cache when the process is killed.
+        // Kill the process during the write, so that only a prefix is in the page cache.
         Act::PowerOffAfter { calls: 0, kill: true },
         Act::Turn,
     ];
@@ -36,7 +36,7 @@ fn life() -> Vec<Act> {
         &[Act::Merge, Act::Read],
         &grow(3),
         &torn,
-        // Of the first segment, so that sealed ones follow.
+        // Corrupt the first editlog, so that sealed ones follow it.
         &[Act::Rot { record: 4, byte: 70 }, Act::Read, Act::Vote],
         &[append(&[100], true), Act::Idle, Act::Read, Act::Kill],
     ];
@@ -46,8 +46,8 @@ fn life() -> Vec<Act> {
     life
 }
 
-/// Lives a life of its own, in which the call `fail` says fails: which one from the start, how, and whether only the
-/// process ends with it.
+/// Runs the history on a new disk. `fail` gives the number of the call that fails, its fault, and whether only the process ends instead of
+/// the power.
 fn live(seed: u64, fail: Option<(u64, Fault, bool)>) -> World {
     let mut world = World::new(SimFiles::new(seed), seed);
     if let Some((nth, fault, kill)) = fail {
@@ -59,10 +59,10 @@ fn live(seed: u64, fail: Option<(u64, Fault, bool)>) -> World {
     world
 }
 
-/// Each call of two lives fails once with `fault`, and once more so that the process ends with it.
+/// In two histories, makes each call fail with `fault`: once with a power cut, and once with a killed process.
 fn each_call_fails(fault: Fault) {
     let mut failed: BTreeMap<Call, u32> = BTreeMap::new();
-    // Of the seeds with which the write that is cut short leaves a torn end.
+    // Use seeds for which the interrupted write leaves a torn end.
     for seed in (0..).filter(|seed| live(*seed, None).cuts > 0).take(2) {
         let whole = live(seed, None);
         assert_eq!((whole.healed, whole.refused), (1, 0), "it is to be repaired once");
@@ -84,7 +84,7 @@ fn each_call_fails(fault: Fault) {
         "{} calls were made to fail: {failed:?}",
         failed.values().sum::<u32>()
     );
-    // All that a storage uses; it never asks for free space.
+    // Each of the 11 kinds of call has failed.
     assert_eq!(failed.len(), 11, "{failed:?}");
 }
 

@@ -1,5 +1,5 @@
-//! H4 over a disk as bad as ext4: while others fill it and give room back, and whichever call finds none, a log that runs by itself
-//! stays up, is read, starts again, is trimmed, and takes records as soon as there is room.
+//! Tests H4 on a disk that behaves as badly as ext4, while other programs fill it and free space. Whichever call finds no space, a log with
+//! its own workers must stay up, serve reads, restart and trim. It must accept records as soon as there is space.
 
 use super::*;
 use redoubt_env::files::Files;
@@ -8,11 +8,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 const SEGMENT: u64 = 16 * 1024;
-/// Longer than the log pauses between two looks for room.
+/// Longer than the log's pause between two checks for space.
 const SOON: Duration = Duration::from_secs(20);
 const OTHERS: &str = "/others/file";
 
-/// A log, and what must be in it.
+/// A log, and the records that it must hold.
 struct Life {
     node: Node,
     storage: Option<Storage>,
@@ -51,7 +51,7 @@ impl Life {
         (self.random >> 33) % n
     }
 
-    /// Others write to the disk until nothing is free, or remove what they have.
+    /// Acts as another program that fills the disk, or removes its file again.
     fn fill(&self, is_full: bool) {
         self.node.files.lose(Path::new(OTHERS));
         let free = self.node.files.free_space();
@@ -62,7 +62,7 @@ impl Life {
         }
     }
 
-    /// What takes the room, for people.
+    /// Describes the disk's usage for a failure message.
     fn disk(&self) -> String {
         let files = &self.node.files;
         let lies = |path: &PathBuf| {
@@ -76,7 +76,7 @@ impl Life {
         format!("{} free, {room:?}: {lie:#?}", files.free_space())
     }
 
-    /// Submits something; others give room back when it is not done without that. It must never fail.
+    /// Submits an operation, which must not fail. Frees the other program's space if the operation does not finish without it.
     fn done(&self, submit: impl FnOnce(&Storage, Done)) {
         let (tx, rx) = mpsc::channel();
         submit(self.storage(), Box::new(move |result| drop(tx.send(result))));
@@ -110,7 +110,7 @@ impl Life {
         self.done(|storage, done| storage.begin_behind(before, vec![7; 3000], done));
     }
 
-    /// As another process, on a disk that may be full; in order, or killed.
+    /// Restarts the storage as a new process, after a clean close or a kill. The disk may be full.
     fn restart(&mut self, in_order: bool) {
         if in_order {
             self.done(|storage, done| storage.close(done));
@@ -118,7 +118,7 @@ impl Life {
         self.storage = None;
         self.node.files.kill();
         self.node.options.execution = Execution::Threads;
-        // A start may need a name that its directory has no room for: it is tried again, as the node does.
+        // A start may need a new name for which the directory has no space. Retry, as the node does.
         for _ in 0..100 {
             match self.node.open() {
                 Ok((storage, _)) => {
@@ -152,7 +152,7 @@ impl Life {
             0..=5 if room == Room::Plenty => {
                 let bytes = [100, 1000, 4000, 20_000][self.below(4) as usize];
                 for _ in 0..8 {
-                    // As the journal admits data: not once there is less.
+                    // Like the journal, admit no data once space is low.
                     if *self.storage().room().borrow() == Room::Plenty {
                         self.append(bytes);
                     }
@@ -196,7 +196,7 @@ impl Life {
 #[test]
 fn h04_a_log_is_trimmed_while_a_record_waits_for_the_room_that_this_frees() {
     let mut life = Life::new(1);
-    // That gives room, too.
+    // Disable merges, because they free space too.
     life.node.options.merge_every = Duration::from_secs(3600);
     life.restart(true);
     while life.node.files.free_space() > 8 * SEGMENT {
@@ -205,7 +205,7 @@ fn h04_a_log_is_trimmed_while_a_record_waits_for_the_room_that_this_frees() {
             life.append(1000);
         }
     }
-    // More than all that is free and all that is in hand.
+    // This record is larger than the free space and the reserve together.
     let index = life.log.last().unwrap().id.index + 1;
     let large = record(1, index, payload(1, index, 14 * SEGMENT as usize));
     let (tx, written) = mpsc::channel();
@@ -238,7 +238,7 @@ fn h04_a_log_lives_on_a_disk_that_others_fill_whichever_call_finds_no_room() {
                     .build()
                     .unwrap();
                 let mut room = life.storage().room();
-                // What is there may be more than half of the disk.
+                // The log itself may fill more than half of the disk.
                 if life.node.files.free_space() > 8 * SEGMENT {
                     let plenty = async {
                         Env::real()

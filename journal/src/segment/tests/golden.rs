@@ -1,4 +1,4 @@
-//! The bytes on the disk: they are what docs/disk-format.md says, and stay so.
+//! Tests that the bytes on disk match docs/disk-format.md and do not change.
 
 use super::*;
 use format::{
@@ -47,7 +47,7 @@ fn header() -> SegmentHeader {
     }
 }
 
-/// A segment with one record of each kind, each linked to the one before, plus `skew`.
+/// Returns an editlog with one record of each kind. Each links to the previous checksum plus `skew`.
 fn segment(skew: u32) -> Vec<u8> {
     let (mut bytes, mut link) = header().encode();
     let mut add = |kind, payload: &[u8], (term, leader, index): (u64, u64, u64)| {
@@ -101,7 +101,7 @@ fn identity() -> Identity {
     }
 }
 
-/// Rows of 16 bytes, without those that are all zeros.
+/// Formats rows of 16 bytes, and omits rows that are all zeros.
 fn dump(name: &str, bytes: &[u8]) -> String {
     let mut out = format!("{name}, {} bytes\n", bytes.len());
     for (i, row) in bytes
@@ -166,7 +166,7 @@ fn the_format_is_the_golden_one() {
 
 #[test]
 fn a_segment_whose_header_has_no_copies_is_read() {
-    // As files were written before there were any: zeros in their places, which the block's own checksum covers.
+    // Older files have zeros in place of the copies. The block's checksum covers those zeros.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     drop(storage);
@@ -187,7 +187,7 @@ fn a_segment_whose_header_has_no_copies_is_read() {
     let (storage, recovered) = node.open().unwrap();
     assert_eq!(recovered.truncated_bytes, 0);
     assert!(read_all(&storage).unwrap() == want);
-    // Merged, its header is told by a table: not well enough to be made again.
+    // After a merge, the table holds the header's fields, but they can't rebuild this older block.
     assert!(node.merge_all(&storage) > 0);
     drop(storage);
     let lies = node.lies(1);
@@ -197,7 +197,7 @@ fn a_segment_whose_header_has_no_copies_is_read() {
     assert!(read_all(&node.open().unwrap().0).unwrap() == want);
 }
 
-/// The header of a segment, and how far its records go.
+/// Returns an editlog's header and the result of reading its records.
 fn walked(bytes: &[u8]) -> (SegmentHeader, Walked) {
     let (header, crc) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();
     let image = Image::new(&header, crc, bytes);

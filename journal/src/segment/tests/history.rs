@@ -1,4 +1,4 @@
-//! What is done to a storage, and what follows from that.
+//! Defines the actions of a test history, and the model's record of their effects.
 
 use super::*;
 use redoubt_env::sim_files::Fault;
@@ -9,56 +9,56 @@ pub(super) enum Act {
         sizes: Vec<usize>,
         new_term: bool,
     },
-    /// Keeps this many parts of 16 of what is not committed.
+    /// Truncates the log, and keeps `keep` sixteenths of the uncommitted records.
     Truncate {
         keep: u64,
     },
     Vote,
-    /// Gives the node to another cluster, as no bootstrap would a second time: the storage knows no better.
+    /// Assigns the node to another cluster. A real bootstrap happens only once, but the storage does not know that.
     Identity,
-    /// Commits this many parts of 16 of what is answered.
+    /// Commits `upto` sixteenths of the acknowledged records.
     Commit {
         upto: u64,
     },
     Turn,
     Idle,
     Read,
-    /// A killed process: what was written is still in the page cache.
+    /// Kills the process. Its writes stay in the page cache.
     Kill,
     PowerCut {
         seed: u64,
     },
-    /// Somewhere in what follows, opening included.
-    /// And then only the process dies, if `kill`: what it wrote and did not sync is still readable.
+    /// Cuts the power after `calls` more modifying calls, which may be during a start. With `kill`, only the process dies, and its unsynced
+    /// writes stay readable.
     PowerOffAfter {
         calls: u64,
         kill: bool,
     },
-    /// The `nth` call from here on fails, and with it the process, or the power too unless `kill`.
+    /// Makes the `nth` call from now fail. The process then ends, and the power fails too unless `kill` is set.
     Fail {
         nth: u64,
         fault: Fault,
         kill: bool,
     },
-    /// The disk has so many free bytes from here on, until a start fails for it.
+    /// Limits the disk to `free` more bytes, until a start fails for lack of space.
     Full {
         free: u64,
     },
     Close,
-    /// A bit of any record but the last rots while the node is down; its peers have what is lost.
+    /// Corrupts a bit of any record except the last while the node is down. Its peers have the lost data.
     Rot {
         record: usize,
         byte: u64,
     },
     Merge,
-    /// Has the log begin behind so many parts of 16 of what is committed, at the place where a file begins, if `at_a_file`.
+    /// Trims `upto` sixteenths of the committed records. With `at_a_file`, the log then begins at the start of a file.
     Trim {
         upto: u64,
         at_a_file: bool,
     },
-    /// The files of what was trimmed go.
+    /// Removes the files of trimmed editlogs.
     RemoveTrimmed,
-    /// One step towards the next spare.
+    /// Does one step of making the next spare.
     Provide,
 }
 
@@ -78,7 +78,7 @@ impl Step {
     }
 }
 
-/// A value of which the last is kept: all that were submitted since the last start, and how many of them were answered.
+/// A value that each save replaces: all versions submitted since the last start, and the last one that was acknowledged.
 pub(super) struct Kept<T> {
     pub(super) values: Vec<T>,
     pub(super) acked: usize,
@@ -96,19 +96,19 @@ impl<T: PartialEq> Kept<T> {
         self.values.len() - 1
     }
 
-    /// Whether `found` is the last one that was answered, or one that was submitted after it.
+    /// Whether `found` is the last acknowledged version or a later one.
     pub(super) fn allows(&self, found: &T) -> bool {
         self.values[self.acked..].contains(found)
     }
 }
 
-/// An operation that waits for its answer, and what counts as kept once it has that.
+/// An unfinished operation, and the state that counts as durable once it is acknowledged.
 pub(super) struct Pending {
     pub(super) answer: Answer,
     pub(super) steps: usize,
     pub(super) vote: usize,
     pub(super) identity: usize,
     pub(super) trim: usize,
-    /// What was known to be committed when it was submitted, if it carries that.
+    /// The committed end at the time of submission, if this operation writes it.
     pub(super) committed_end: u64,
 }

@@ -1,4 +1,4 @@
-//! An idle log costs no thread, no polling and no cache, and events wake all that it needs.
+//! Tests that an idle log needs no thread, polling or cache, and that events wake all of its work.
 
 use super::*;
 use std::sync::mpsc;
@@ -23,7 +23,7 @@ fn with_workers(seed: u64) -> Node {
     node
 }
 
-/// Submits all records at once, and expects their answers in order.
+/// Submits all records at once, and expects them to complete in order.
 fn append_all(storage: &Storage, indexes: std::ops::Range<u64>) {
     let (tell, told) = mpsc::channel();
     for index in indexes.clone() {
@@ -78,7 +78,7 @@ fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
         copy.open().ok()?.1.committed
     };
     (0..3).for_each(|index| append_all(&storage, index..index + 1));
-    // The first finds the writer waiting for the next append, and the second finds it without a thread.
+    // At the first commit the writer is waiting for the next append. At the second it has no thread.
     for index in [1, 2] {
         let id = storage.log_id_at(index).unwrap();
         storage.save_committed(id);

@@ -1,17 +1,17 @@
-//! Editlogs are merged behind the back of all who use them: nothing that anybody reads changes, whatever fails meanwhile.
+//! Tests that merges are invisible to the log's users: no read changes, whatever fails during a merge.
 
 use super::repair::{flip, heal, patched};
 use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 
-/// Names of the files that segments lie in, and of what lies beside them.
+/// Returns the names of the `contents-` files and the editlog files.
 pub(super) fn editlogs(node: &Node) -> Vec<String> {
     let paths = [node.paths("contents"), node.paths("editlog")].concat();
     let name = |p: &PathBuf| p.file_name().unwrap().to_string_lossy().into_owned();
     paths.iter().map(name).collect()
 }
 
-/// A log with several sealed segments.
+/// Creates a log with several sealed editlogs.
 fn grown(node: &Node) -> (Storage, Vec<LogRecord>) {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 60, 900);
@@ -44,7 +44,7 @@ fn every_byte_of_every_segment_stays() {
         );
     }
     assert!(read_all(&storage).unwrap() == log);
-    // Once more when there are neighbours of its size, and again after a start without and with metadata.
+    // Merge again once there are neighbours of similar size, after starts without and with metadata.
     fill(&storage, 1, 60, 120, 900);
     let log = read_all(&storage).unwrap();
     drop(storage);
@@ -67,7 +67,7 @@ fn every_byte_of_every_segment_stays() {
 #[test]
 fn merged_files_are_merged_again() {
     let mut node = Node::new(1);
-    // Each restart ends a segment, as a torn end does.
+    // Each restart ends an editlog, as a torn end does.
     node.options.merge_at_files = 2;
     let mut largest = 0;
     for round in 0..24 {
@@ -90,7 +90,7 @@ fn who_has_an_old_file_open_reads_on() {
         .open(&node.files, redoubt_env::files::Mode::Read)
         .unwrap();
     let before = file::read_all(&*old, Path::new("old")).unwrap();
-    // Reads what is in the files, and so has them open.
+    // This reads from the files, and so keeps them open.
     assert!(read_all(&storage).unwrap() == log);
     assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
     assert!(node.files.contents(&node.segment(2)).is_none());
@@ -144,7 +144,7 @@ fn the_caller_decides_how_fast_it_goes_and_whether() {
     }) else {
         panic!("it is not merged");
     };
-    // Read, written, and read again.
+    // Each byte is read, written, and read again.
     assert!(told > 3 * (bytes - 4 * 4096), "{told} of 3 x {bytes}");
     assert!(read_all(&storage).unwrap() == log);
 }
@@ -204,7 +204,7 @@ fn what_was_written_wrongly_replaces_nothing() {
     let (files, mut told) = (node.files.clone(), 0);
     let stopped = storage.merge(&mut |bytes| {
         told += bytes;
-        // Once the first segment is copied.
+        // Corrupt the output once the first editlog is copied.
         if told == bytes {
             files.flip_bit(&fresh, 10_000, 3);
         }
@@ -295,7 +295,7 @@ fn a_merged_file_that_is_lost_is_had_again_with_all_that_was_in_it() {
     assert!(read_all(&storage).unwrap() == log);
     assert_eq!(storage.check(&mut |_| true).rot, []);
     assert_eq!(node.lies(2).part, None, "they have files of their own again");
-    // Short ones, with patches for all that was in them.
+    // These files are short, and patches hold all of their records.
     assert!(node.merge_all(&storage) > 0);
     assert_eq!(*storage.rot().borrow(), None);
     assert!(read_all(&storage).unwrap() == log);
@@ -331,7 +331,7 @@ fn a_log_that_ends_in_a_merged_file_goes_on_behind_it() {
         let (storage, _) = node.open().unwrap();
         fill(&storage, 1, 10 * round, 10 * round + 10, 100);
         drop(storage);
-        // Torn: cut by the next start.
+        // Tear the end, so that the next start cuts it off.
         let path = node.segment(round as u32 + 1);
         let mut bytes = node.bytes(&path);
         let len = bytes.len();
@@ -369,7 +369,7 @@ fn a_file_that_is_not_needed_any_more_is_a_segment_again_one_day() {
     assert_eq!(used.len(), 1, "{used:?}");
     assert!(node.bytes(&used[0]).iter().any(|b| *b != 0));
     provide_all(&storage);
-    // It waits until one is missing.
+    // The zeroed file becomes a spare only when one is missing.
     assert!(node.bytes(&used[0]).iter().all(|b| *b == 0));
     assert_eq!(node.paths("spare-").len(), 1);
     fill(&storage, 1, 60, 72, 900);
@@ -393,7 +393,7 @@ fn a_file_that_somebody_reads_is_not_used_again() {
     let mut node = Node::new(1);
     node.options.reserve_bytes = 0;
     let (storage, log) = grown(&node);
-    // It has all of them open.
+    // After this read, the reader has all files open.
     assert!(read_all(&storage).unwrap() == log);
     let before = node.segment_bytes(1).unwrap();
     let reads_on = storage.open_segment(1);
@@ -411,7 +411,7 @@ fn the_power_may_go_off_while_a_file_is_made_ready_to_be_used_again() {
         let (storage, log) = grown(&node);
         storage.idle();
         drop(storage);
-        // Nobody has anything open, and no spare is missing.
+        // After the restart, no file is open and no spare is missing.
         let (storage, _) = node.open().unwrap();
         provide_all(&storage);
         if let Some(calls) = calls {

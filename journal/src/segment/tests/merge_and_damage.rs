@@ -1,11 +1,11 @@
-//! A merge that ends anywhere, and then damage of any file: with what others have, all is there again.
+//! Interrupts a merge at any point, and then damages any file. A repair from peers must restore the whole log.
 
 use super::damage::{contents, healed};
 use super::merge::editlogs;
 use super::*;
 
-/// A node with a log of which `nth` calls of a merge were made when the process, or the power, ended; of a merge of merged
-/// files, if `again`. And whether the merge was done by then.
+/// Kills the process or cuts the power after `nth` calls of a merge. With `again`, the merge's input includes a merged file. Returns the
+/// node, its log, and whether the merge had finished.
 fn interrupted(nth: u64, again: bool, kill: bool) -> (Node, Vec<LogRecord>, bool) {
     let mut node = Node::new(nth);
     node.options.merge_bytes = 1 << 20;
@@ -28,7 +28,7 @@ fn interrupted(nth: u64, again: bool, kill: bool) -> (Node, Vec<LogRecord>, bool
     (node, log, done)
 }
 
-/// One file lost, a bit of it changed, or its end cut off.
+/// Removes a file, flips one of its bits, or shortens it.
 fn harm(node: &Node, path: &Path, bytes: &[u8], how: usize) {
     match how {
         0 => node.files.lose(path),

@@ -1,4 +1,4 @@
-//! What the storage promises, over the simulated disk; each file names a promise.
+//! Tests the storage's guarantees on the simulated disk, with one file for each guarantee.
 
 mod basics;
 mod damage;
@@ -35,7 +35,7 @@ use std::task::{Context, Poll, Waker};
 
 pub(super) const DIR: &str = "/node";
 
-/// A node's disk, and how it is used.
+/// A node's disk, metadata and options.
 pub(super) struct Node {
     pub(super) files: SimFiles,
     pub(super) metadata: Arc<MapMetadata>,
@@ -48,7 +48,7 @@ impl Node {
     }
 
     pub(super) fn over(files: SimFiles) -> Self {
-        // Small, so that a few records roll segments, leave the cache and cross the filled part.
+        // Use small sizes, so that a few records roll editlogs, leave the cache and pass the zeros written ahead.
         let options = Options {
             segment_bytes: 16 * 1024,
             cache_bytes: 1024,
@@ -74,7 +74,7 @@ impl Node {
         file::path_of(Path::new(DIR), number)
     }
 
-    /// The files whose names begin so.
+    /// Returns the files whose names begin with `prefix`.
     pub(super) fn paths(&self, prefix: &str) -> Vec<PathBuf> {
         let named = |p: &PathBuf| {
             p.file_name()
@@ -83,7 +83,7 @@ impl Node {
         self.files.paths().into_iter().filter(named).collect()
     }
 
-    /// The highest number of a segment that a file is named after, or 0.
+    /// Returns the highest editlog number in any file name, or 0.
     pub(super) fn last_segment(&self) -> u32 {
         let last = |path: &PathBuf| {
             let name = path.file_name()?.to_str()?;
@@ -92,7 +92,7 @@ impl Node {
         self.files.paths().iter().filter_map(last).max().unwrap_or(0)
     }
 
-    /// Where a segment lies that has no file of its own, or has one.
+    /// Returns an editlog's location, in a merged file or in its own.
     pub(super) fn lies(&self, number: u32) -> layout::Lies {
         let dir = Path::new(DIR);
         let paths = self.files.paths().into_iter();
@@ -107,7 +107,7 @@ impl Node {
         home.unwrap_or_else(|| layout::Lies::alone(dir, number))
     }
 
-    /// The bytes of a segment, wherever it lies; `None` if it is nowhere.
+    /// Returns an editlog's bytes, or `None` if no file holds it.
     pub(super) fn segment_bytes(&self, number: u32) -> Option<Vec<u8>> {
         let lies = self.lies(number);
         let mut bytes = self.files.contents(&lies.path)?;
@@ -118,7 +118,7 @@ impl Node {
         Some(bytes)
     }
 
-    /// Merges as long as there is anything to merge; how often.
+    /// Merges until nothing is left to merge. Returns the number of merges.
     pub(super) fn merge_all(&self, storage: &Storage) -> usize {
         let merged = std::iter::repeat_with(|| storage.merge(&mut |_| true));
         merged.take_while(|m| matches!(m, Merging::Done { .. })).count()
@@ -129,7 +129,7 @@ impl Node {
     }
 }
 
-/// What an operation was answered; `None` while it wasn't.
+/// The result of an operation, or `None` until it completes.
 #[derive(Clone, Default)]
 pub(super) struct Answer(Arc<Mutex<Option<io::Result<()>>>>);
 
@@ -160,13 +160,13 @@ pub(super) fn record(term: u64, index: u64, payload: impl Into<Bytes>) -> LogRec
     }
 }
 
-/// A payload that differs for each term and index.
+/// Returns a payload that differs for each term and index.
 pub(super) fn payload(term: u64, index: u64, bytes: usize) -> Bytes {
     let seed = (term * 31 + index * 7 + 1) as u8;
     (0..bytes).map(|i| seed.wrapping_add(i as u8)).collect()
 }
 
-/// Appends and expects it to be durable.
+/// Appends `records` and asserts that they are durable.
 pub(super) fn append(storage: &Storage, records: Vec<LogRecord>) {
     let answer = Answer::default();
     storage.append(records, answer.done());
@@ -180,7 +180,7 @@ pub(super) fn fill(storage: &Storage, term: u64, from: u64, end: u64, bytes: usi
     }
 }
 
-/// The whole log, read in small steps.
+/// Reads the whole log in small steps.
 pub(super) fn read_all(storage: &Storage) -> Result<Vec<LogRecord>, ReadError> {
     let mut all: Vec<LogRecord> = Vec::new();
     let mut next = storage.first_index().unwrap_or(0);
@@ -192,7 +192,7 @@ pub(super) fn read_all(storage: &Storage) -> Result<Vec<LogRecord>, ReadError> {
     }
 }
 
-/// The result of a future that has it at once, as in-line storage does.
+/// Returns the result of a future that must be ready at once, as reads without workers are.
 pub(super) fn ready<F: Future>(f: F) -> F::Output {
     match Box::pin(f).as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(out) => out,

@@ -1,5 +1,5 @@
-//! Random histories against a model: whatever is done, whichever call fails, and whenever the power goes, what was
-//! answered is there, nothing truncated comes back, the vote never goes back.
+//! Checks random histories against a model. Whichever call fails and whenever the power is cut, acknowledged data survives, truncated
+//! records stay gone, and the vote never reverts.
 
 use super::history::Act;
 use super::world::World;
@@ -62,7 +62,8 @@ fn a_sync_that_does_nothing_is_noticed() {
     assert!(noticed > 50, "only {noticed} of 200 histories noticed");
 }
 
-/// At a start the disk refuses room for a spare, and then fails the call that gives the partial room back. The start discards the spare.
+/// During a start, the disk refuses space for a spare, and then fails the call that frees the partial allocation. The start discards the
+/// spare.
 #[test]
 fn a_start_goes_on_without_a_spare_that_fails_twice() {
     let fail = Act::Fail {
@@ -109,7 +110,8 @@ fn a_log_closes_on_a_disk_that_has_no_room_for_its_last_mark() {
     assert_eq!(World::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
 }
 
-/// As above, but the spare is nearly complete. A lack of space alone would let the start keep it.
+/// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. A lack of space alone
+/// would let the start keep it.
 #[test]
 fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
     let fail = |nth, fault| Act::Fail {

@@ -1,4 +1,4 @@
-//! Each hazard's test fails once the line that keeps its promise is taken away.
+//! Proves that each hazard's test fails when a planted bug removes the code that it checks.
 
 use redoubt_env::planted::assert_catches;
 

@@ -1,4 +1,4 @@
-//! H7: what rots is closed by what other nodes have, and by nothing else.
+//! Tests H7: corrupt records are replaced by the records of other nodes, and by nothing else.
 
 use super::*;
 use format::{Kind, Position, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -9,8 +9,8 @@ fn salvage(node: &Node) -> Result<Salvage, OpenError> {
     Salvage::open(&env, Path::new(DIR), &*node.metadata, &mut |_| {})
 }
 
-/// What another node has of `gap`, whose log is `others`, all of it committed; and the gap as it shows there. `None` when
-/// another gap must be closed first, or `others` ends too early.
+/// Acts as a peer whose whole log, `others`, is committed. Returns `gap`, adjusted to that log, and the records that fill it. Returns
+/// `None` if another gap must be closed first, or if `others` is too short.
 fn wanted(salvage: &Salvage, mut gap: Gap, others: &[LogRecord]) -> Option<(Gap, Vec<LogRecord>)> {
     if gap.waits() {
         return None;
@@ -35,7 +35,7 @@ fn wanted(salvage: &Salvage, mut gap: Gap, others: &[LogRecord]) -> Option<(Gap,
     Some((gap, others.get(range(&gap))?.to_vec()))
 }
 
-/// Repairs until the directory opens; returns how many gaps were closed.
+/// Repairs until the directory opens. Returns the number of closed gaps.
 pub(super) fn heal(node: &Node, others: &[LogRecord]) -> usize {
     let mut closed = 0;
     for _ in 0..20 {
@@ -49,7 +49,7 @@ pub(super) fn heal(node: &Node, others: &[LogRecord]) -> usize {
     panic!("it does not heal");
 }
 
-/// Closes the gaps that can be closed by now; returns how many.
+/// Closes the gaps that can be closed now. Returns their number.
 pub(super) fn try_heal(node: &Node, others: &[LogRecord]) -> Result<usize, OpenError> {
     let mut salvage = salvage(node)?;
     let mut closed = 0;
@@ -63,12 +63,12 @@ pub(super) fn try_heal(node: &Node, others: &[LogRecord]) -> Result<usize, OpenE
     Ok(closed)
 }
 
-/// The records of all segments, where they lie.
+/// Returns the editlog, offset and header of every record.
 pub(super) fn places(node: &Node) -> Vec<(u32, u32, RecordHeader)> {
     let mut found = Vec::new();
     for segment in 1..=node.last_segment() {
         let Some(bytes) = node.segment_bytes(segment) else {
-            // It was trimmed.
+            // This editlog was trimmed.
             continue;
         };
         let (header, _) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();
@@ -83,7 +83,7 @@ pub(super) fn places(node: &Node) -> Vec<(u32, u32, RecordHeader)> {
     found
 }
 
-/// As `assert_eq`, which would print every payload.
+/// Works like `assert_eq`, but does not print every payload.
 fn assert_same(found: &[LogRecord], want: &[LogRecord], what: &str) {
     let ids = |all: &[LogRecord]| all.iter().map(|r| r.id).collect::<Vec<_>>();
     assert_eq!(ids(found), ids(want), "{what}");
@@ -95,7 +95,7 @@ pub(super) fn flip(node: &Node, segment: u32, byte: u32) {
     node.files.flip_bit(&lies.path, lies.byte(byte), 3);
 }
 
-/// A log of three segments that says all that a log can say, marked at its end.
+/// Writes a log of three editlogs with records, a truncation, seals and marks. It ends with a mark.
 pub(super) fn long_log(node: &Node) -> Vec<LogRecord> {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 12, 900);
@@ -117,7 +117,7 @@ fn every_single_record_can_rot_and_is_closed_again() {
     assert_eq!(last.2.kind, Kind::Mark, "without it the last batch looks torn");
     let mut kinds = std::collections::BTreeMap::new();
     for (segment, offset, header) in undecidable {
-        // The header, and the payload where there is one.
+        // Corrupt the header, and the payload if there is one.
         for byte in [20, 70] {
             if byte == 70 && header.payload_bytes == 0 {
                 continue;
@@ -134,7 +134,7 @@ fn every_single_record_can_rot_and_is_closed_again() {
             assert_same(&read_all(&storage).unwrap(), &want, &what);
             let now = node.bytes(&node.segment(*segment));
             assert!(now.starts_with(&damaged), "a byte of a segment was written twice");
-            // It goes on as any other log.
+            // The repaired log accepts appends like any other.
             fill(&storage, 3, 32, 40, 900);
             let more = read_all(&storage).unwrap();
             drop(storage);
@@ -192,7 +192,7 @@ fn a_damaged_or_lost_segment_header_is_told_by_others() {
     }
 }
 
-/// A node one record of whose long log rotted and was repaired by a patch.
+/// Returns a node with the long log, in which a patch has replaced one corrupt record.
 pub(super) fn patched() -> (Node, Vec<LogRecord>) {
     let mut node = Node::new(1);
     let want = long_log(&node);
@@ -214,7 +214,7 @@ fn a_segment_that_was_patched_before_it_was_sealed_is_read_without_its_summary()
     let (segment, offset, _) = places(&node)[2];
     flip(&node, segment, offset + 20);
     assert_eq!(heal(&node, &want), 1);
-    // Its records that can be read in their place replace those of the patch.
+    // Records in the editlog itself now replace those of the patch.
     let (storage, _) = node.open().unwrap();
     storage.truncate_after(None, Answer::default().done());
     fill(&storage, 2, 0, 40, 900);
@@ -280,7 +280,7 @@ fn a_crash_anywhere_in_a_repair_leaves_the_gap_or_the_patch() {
 
 #[test]
 fn a_gap_waits_for_the_one_before_it_rather_than_step_back() {
-    // The lost removal before made record 0 another one; the lost record behind must not be taken to have done so.
+    // The first gap held the truncation that replaced record 0. The repair must not attribute that truncation to the second gap.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 1, 0);
@@ -317,7 +317,7 @@ fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     let want = long_log(&node);
     let (segment, offset, header) = places(&node)[4];
     flip(&node, segment, offset + 70);
-    // The summary spares the scan.
+    // The start skips the scan, because the editlog has a summary.
     let (storage, _) = node.open().unwrap();
     let read = ready(storage.read(header.index, header.index + 1, 1));
     assert_eq!(read, Err(ReadError::Damaged { index: header.index }));
@@ -326,8 +326,8 @@ fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "healed");
 }
 
-/// Logs as leaders could have had them: one per term, each a beginning of an earlier one and then records of its own.
-/// `(parent, kept, own)` for each.
+/// Returns the logs that leaders could have had, one per term. Each is a prefix of an earlier log, followed by its own records. `shape`
+/// gives `(parent, kept, own)` for each.
 fn histories(shape: &[(prop::sample::Index, prop::sample::Index, u64)]) -> Vec<Vec<u64>> {
     let mut logs: Vec<Vec<u64>> = vec![vec![]];
     for (term, (parent, kept, own)) in (1..).zip(shape) {
@@ -352,7 +352,7 @@ proptest! {
         let logs = histories(&shape);
         let size = |term: u64, index: u64| if small { 0 } else { ((term * 977 + index * 613) % 2500) as usize };
         let log_record = |term: u64, index: u64| record(term, index, payload(term, index, size(term, index)));
-        // What the node has been told, by whichever leader: whole logs, or beginnings of them.
+        // The node receives whole logs or prefixes from any of the leaders.
         let mut stands: Vec<u64> = Vec::new();
         let mut switch = |log: &[u64]| {
             let same = stands.iter().zip(log).take_while(|(a, b)| a == b).count();
@@ -369,7 +369,7 @@ proptest! {
             let log = &logs[which.index(logs.len())];
             switch(&log[..upto.index(log.len() + 1)]);
         }
-        // All of this is committed in the end, and more that the others have.
+        // In the end this whole log is committed, and so are further records that only the peers have.
         let log = logs.iter().max_by_key(|log| (log.last().copied(), log.len())).unwrap();
         switch(log);
         let length = stands.len() as u64;

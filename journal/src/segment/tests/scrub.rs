@@ -1,4 +1,4 @@
-//! H7: what rots is found without anybody asking for it.
+//! Tests H7: the scrub finds corruption in data that nobody reads.
 
 use super::repair::{flip, heal, long_log, patched, places};
 use super::*;
@@ -21,7 +21,7 @@ fn check(storage: &Storage) -> Checked {
 fn a_whole_log_is_found_whole_wherever_it_was_cut_or_repaired() {
     let mut node = Node::new(1);
     let want = long_log(&node);
-    // A torn end, cut.
+    // Create a torn end, which the next start cuts off.
     let (storage, _) = node.open().unwrap();
     node.files.power_off_after(1);
     storage.append(
@@ -55,7 +55,7 @@ fn a_whole_log_is_found_whole_wherever_it_was_cut_or_repaired() {
         clean.bytes
     );
     drop(storage);
-    // A patch over a record, one over a seal, and a header that only the seal before tells.
+    // Add a patch for a record, a patch for a seal, and a damaged header that must be rebuilt.
     node.metadata = Arc::default();
     let all = places(&node);
     let record = all.iter().find(|(.., h)| h.payload_bytes > 0).unwrap();
@@ -86,7 +86,7 @@ fn whatever_rots_is_found_and_healed_at_the_next_opening() {
         };
         assert_eq!(check(&storage).rot, std::slice::from_ref(&rot), "{header:?}");
         assert_eq!(*storage.rot().borrow(), Some(rot), "{header:?}");
-        // In order, which marks the end: else damage there would look torn.
+        // A clean close marks the end. Otherwise damage there would look like a torn write.
         storage.close(Answer::default().done());
         drop(storage);
         heal(&node, &want);
@@ -153,7 +153,7 @@ fn what_the_disk_cannot_read_is_repaired_like_what_it_reads_wrongly() {
     let mut node = Node::new(1);
     let want = long_log(&node);
     node.metadata = Arc::default();
-    // Reads at an opening: find one that gets all of a sealed segment, and one of the pages that are tried then.
+    // Search the reads of a start for a pair of faults: the read of a whole sealed editlog, and one of the page reads that follow it.
     let mut repaired = 0;
     for nth in 1..20 {
         node.files.fail_nth(Call::Read, nth, Fault::Io);
@@ -170,12 +170,12 @@ fn what_the_disk_cannot_read_is_repaired_like_what_it_reads_wrongly() {
         assert!(read_all(&node.open().unwrap().0).unwrap() == want, "read {nth}");
     }
     assert!(repaired > 0);
-    // And while it runs.
+    // Now make reads fail while the node runs.
     let (storage, _) = node.open().unwrap();
     node.files.fail_nth(Call::Read, 1, Fault::Io);
     let read = ready(storage.read(0, 1, 1)).unwrap();
     assert!(read == want[..1], "what can't be read lies behind it");
-    // A chunk, and then the record alone.
+    // Fail the read of a chunk, and then the read of the record alone.
     node.files.fail_nth(Call::Read, 1, Fault::Io);
     node.files.fail_nth(Call::Read, 2, Fault::Io);
     assert_eq!(ready(storage.read(0, 1, 1)), Err(ReadError::Damaged { index: 0 }));

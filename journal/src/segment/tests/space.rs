@@ -1,4 +1,4 @@
-//! H4: a full disk stops data while there is room for everything else.
+//! Tests H4: a full disk stops new data while there is still space for everything else.
 
 use super::*;
 use crate::segment::files::spares::Space;
@@ -31,7 +31,7 @@ fn spares_are_made_until_the_disk_is_full_and_again_when_it_is_not() {
     let one = space(&node);
     one.active_has(SEGMENT);
     assert_eq!(provide(&one), 3, "the next segment, and two of reserve");
-    // All that is there is taken by others.
+    // Other programs take all free space.
     node.files.set_capacity(Some(0));
     assert_eq!(
         (files(), provide(&one), room(&one)),
@@ -84,8 +84,8 @@ fn the_spare_that_comes_next_is_filled_once_its_turn_is_near() {
     assert_eq!(one.take().unwrap().filled, SEGMENT);
 }
 
-/// Appends until the storage has no more room than `until` and the disk is full; returns the next index. On a busy machine
-/// spares may be used faster than they are made: then it waits, as whoever admits data does.
+/// Appends until the disk is full and the log's space has dropped to `until`. Returns the next index. On a busy machine, spares may be used
+/// faster than they are made. It then waits, as admission does.
 fn fill_up(node: &Node, storage: &Storage, from: u64, until: Room) -> u64 {
     let is_full = || node.files.free_space() < SEGMENT + 8192;
     let mut next = from;
@@ -129,7 +129,7 @@ fn h04_no_write_fails_for_want_of_space_and_all_goes_on_by_itself_when_there_is_
     );
     assert!(storage.failed().borrow().is_none());
     close(storage);
-    // It starts, is read and votes on a disk that is full.
+    // The storage starts, serves reads and votes on a full disk.
     let (storage, _) = node.open().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

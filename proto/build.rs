@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "redoubt/v1/archive.proto",
     ];
     let descriptors = protox::compile(files, ["."])?;
-    // What reflection tells.
+    // The descriptors for gRPC reflection.
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("redoubt.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()

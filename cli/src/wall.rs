@@ -1,8 +1,8 @@
-//! Wall-clock times for people: UTC, to the millisecond.
+//! Formats and parses wall-clock times in UTC, to the millisecond.
 
 use redoubt_types::WallTime;
 
-/// `2026-11-24T10:32:10.123Z`.
+/// Formats a time as `2026-11-24T10:32:10.123Z`.
 pub(crate) fn shown(at: WallTime) -> String {
     let (ms, seconds) = (at.ms() % 1000, at.ms() / 1000);
     let (second, minute, hour) = (seconds % 60, seconds / 60 % 60, seconds / 3600 % 24);
@@ -10,15 +10,15 @@ pub(crate) fn shown(at: WallTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// `, 2026-11-24T10:32:10.123Z` behind something else, or nothing.
+/// Formats a time as the suffix `, 2026-11-24T10:32:10.123Z`. Returns an empty string for `None`.
 pub(crate) fn behind(at: Option<WallTime>) -> String {
     at.map_or(String::new(), |at| format!(", {}", shown(at)))
 }
 
-/// Reads `2026-11-24T10:32:10Z`, also with a fraction of the second.
+/// Parses `2026-11-24T10:32:10Z`, with an optional fraction of a second.
 ///
 /// # Errors
-/// What is expected instead.
+/// When the text has another form. The error shows the expected one.
 pub(crate) fn parse(text: &str) -> Result<WallTime, String> {
     let wrong = || format!("{text:?} is no time in UTC; write 2026-11-24T10:32:10Z");
     let number = |text: &str, digits: usize| {
@@ -38,7 +38,7 @@ pub(crate) fn parse(text: &str) -> Result<WallTime, String> {
             return None;
         }
         let ms = number(&format!("{fraction:0<3}")[..3], 3)?;
-        // The day that reads like this, if there is one.
+        // Search for the day with this date. An invalid date has none.
         let era_days = (year.checked_sub(1970)?) * 365;
         let days = (era_days..era_days + 1000).find(|days| civil(*days) == (year, month, day))?;
         Some(WallTime::from_ms(
@@ -48,15 +48,15 @@ pub(crate) fn parse(text: &str) -> Result<WallTime, String> {
     read().ok_or_else(wrong)
 }
 
-/// Year, month and day, `days` after 1970-01-01. Counts in years that begin in March, so that the leap day is the
-/// last of its year, and in eras of 400 years, which all have 146,097 days.
+/// Returns the year, month and day that lie `days` after 1970-01-01. It counts years from March, so that the leap day is the last day of
+/// its year, and uses eras of 400 years, which all have 146,097 days.
 fn civil(days: u64) -> (u64, u64, u64) {
     // 1970-01-01 is 719,468 days after 0000-03-01.
     let days = days + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    // Months from March on have 31, 30, 31, 30, 31 days, over and over: 153 in five.
+    // From March on, month lengths repeat as 31, 30, 31, 30, 31: 153 days in five months.
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 {

@@ -1,7 +1,7 @@
-//! A configuration file as text: its keys with their values and lines. What they mean is not known here.
+//! Parses a configuration file into keys, values and line numbers. It does not know what the keys mean.
 //!
-//! People's editors, spreadsheets and copies from elsewhere leave their marks. What can't be misunderstood is read: a byte order mark, line ends
-//! of Windows, `Lease_MS` for `lease-ms`, comments in Latin-1. All else is refused, with the line.
+//! It accepts the unambiguous variations that editors and copied text introduce: a byte order mark, Windows line endings, `Lease_MS` for
+//! `lease-ms`, and comments in Latin-1. It rejects everything else, and reports the line.
 
 use crate::keys::is_shared;
 use redoubt_env::files::read_through;
@@ -10,48 +10,48 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Bytes of a file at most. One with every key and its comments has some 40 KB.
+/// The maximum size of a file. A file with every key and its comments has about 40 KB.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Messages don't quote the value of a key with one of these words in it. The key may be one that a user guessed, such as `password`.
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "auth", "into"];
 
-/// What a file says.
+/// The content of a configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct File {
-    /// Its tables, with their lines.
+    /// Its tables, with their line numbers.
     pub(crate) tables: Vec<(String, usize)>,
-    /// Its keys, in the order of their lines.
+    /// Its keys, in line order.
     pub(crate) entries: Vec<Entry>,
 }
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// The table that it stands in, `None` above all tables.
+    /// Its table, or `None` if it precedes all tables.
     pub(crate) table: Option<String>,
-    /// In small letters, with `-` between words.
+    /// In lower case, with `-` between words.
     pub(crate) key: String,
-    /// Where it stands, from 1 on.
+    /// Its line number, counted from 1.
     pub(crate) line: usize,
-    /// As they would be written on a command line. None: the key is there, and says nothing (`""` or `[]`).
+    /// The values as they would be written on a command line. Empty if the key is set to `""` or `[]`.
     pub(crate) values: Vec<String>,
 }
 
 impl File {
-    /// Reads a file.
+    /// Reads and parses a file.
     ///
     /// # Errors
-    /// All that is wrong with it, a sentence each.
+    /// When the file is unreadable or invalid. The error has a sentence for each problem.
     pub(crate) fn read(path: &Path) -> Result<File, Vec<String>> {
         let bytes = read_through(path, FILE_BYTES_MAX).map_err(|e| vec![format!("can't be read: {e}")])?;
         File::parse(&bytes)
     }
 
-    /// Understands a file's content.
+    /// Parses a file's content.
     ///
     /// # Errors
-    /// As [`File::read`].
+    /// In the same cases as [`File::read`].
     pub(crate) fn parse(bytes: &[u8]) -> Result<File, Vec<String>> {
         if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
             return Err(vec!["is not saved as UTF-8, but as UTF-16, it seems".to_owned()]);
@@ -59,14 +59,14 @@ impl File {
         let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
         let text = String::from_utf8_lossy(bytes);
         let is_utf8 = matches!(text, std::borrow::Cow::Borrowed(_));
-        // Lines are counted by their ends.
+        // Normalize the line endings, because line numbers count them.
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let (root, errors) = DeTable::parse_recoverable(&text);
         if !errors.is_empty() {
             let line = |e: &toml::de::Error| e.span().map_or(1, |at| line_at(&text, at.start));
             let mut by_line: Vec<_> = errors.iter().map(|e| (line(e), e.message())).collect();
             by_line.sort_by_key(|(line, _)| *line);
-            // What comes second in a line comes of the first.
+            // Later errors in a line are consequences of the first.
             by_line.dedup_by_key(|(line, _)| *line);
             let sentence = |(line, why)| {
                 let why = usual_fault(&text, line).unwrap_or_else(|| String::from(why));
@@ -96,7 +96,7 @@ struct Reading<'a> {
     text: &'a str,
     is_utf8: bool,
     file: File,
-    /// Where each key stands: TOML tells `listen` and `Listen` apart, this file does not.
+    /// The line of each key, to detect duplicates. TOML treats `listen` and `Listen` as different keys, but this parser does not.
     lines: BTreeMap<(Option<String>, String), usize>,
     problems: Vec<String>,
 }
@@ -171,7 +171,7 @@ fn line_at(text: &str, position: usize) -> usize {
     text.bytes().take(position).filter(|byte| *byte == b'\n').count() + 1
 }
 
-/// What people do most, said better than by the parser: blanks that are none to TOML, and text without its quotes.
+/// Explains two common mistakes better than the TOML parser does: spaces that TOML does not accept, and text without quotes.
 fn usual_fault(text: &str, line: usize) -> Option<String> {
     let (key, value) = text.lines().nth(line - 1)?.split_once('=')?;
     let has_odd_blank = |text: &str| text.trim() != text.trim_matches([' ', '\t']);

@@ -1,4 +1,4 @@
-//! Which flags are keys of the file, where each stands in it, and what its variable is called.
+//! Decides which flags are keys of the file, which table each belongs to, and what its environment variable is called.
 
 use crate::file::{Entry, File};
 use clap::builder::Resettable;
@@ -24,7 +24,7 @@ pub enum Program {
     Agent,
 }
 
-/// Flags that mean the same to all programs that have them. They stand above the tables, and their variables name no program.
+/// The flags that mean the same in all programs that have them. Their keys precede the tables, and their variables name no program.
 const SHARED: [&str; 10] = [
     "log-level",
     "endpoints",
@@ -38,13 +38,13 @@ const SHARED: [&str; 10] = [
     "redis-module",
 ];
 
-/// Flags of the CLI's commands that say how, and not what to do: of theirs only these and the shared ones are keys.
+/// The CLI flags that choose how a command works rather than what it does. Only these and the shared flags are keys for the CLI.
 const OF_COMMANDS: [&str; 1] = ["output"];
 
-/// Flags that are about settings, and none themselves.
+/// The flags that are not settings, and so are not keys.
 const NO_KEYS: [&str; 5] = ["help", "version", "config", "check-config", "print-config"];
 
-/// How much two words must have in common for one to be a slip of the other.
+/// The minimum similarity for one word to count as a typo of another.
 const ALIKE: f64 = 0.7;
 
 impl Program {
@@ -57,7 +57,7 @@ impl Program {
         Program::Agent,
     ];
 
-    /// The name of its table.
+    /// Returns the name of the program's table.
     pub fn table(self) -> &'static str {
         match self {
             Program::Node => "node",
@@ -69,7 +69,7 @@ impl Program {
         }
     }
 
-    /// The name of the program.
+    /// Returns the name of the program's binary.
     pub fn binary(self) -> &'static str {
         match self {
             Program::Node => "redoubt-journal",
@@ -81,14 +81,14 @@ impl Program {
         }
     }
 
-    /// The key that a flag is, if it is one.
+    /// Returns the key for a flag, if it has one.
     pub(crate) fn key(self, arg: &Arg) -> Option<&str> {
         let long = arg.get_long().filter(|long| !NO_KEYS.contains(long))?;
         let is_key = self != Program::Cli || is_shared(long) || OF_COMMANDS.contains(&long);
         is_key.then_some(long)
     }
 
-    /// The variable of a flag that names none itself.
+    /// Returns the default name of a key's environment variable.
     fn variable(self, key: &str) -> String {
         let of_program = if is_shared(key) {
             String::new()
@@ -105,7 +105,7 @@ pub(crate) fn is_shared(key: &str) -> bool {
     SHARED.contains(&key)
 }
 
-/// Gives each flag that is a key a variable, where it has none.
+/// Assigns an environment variable to each flag that is a key and has none yet.
 pub(crate) fn with_variables(command: Command, program: Program) -> Command {
     let command = command.mut_args(|arg| match variable_for(&arg, program) {
         Some(variable) if arg.get_env().is_none() => arg.env(variable),
@@ -127,7 +127,7 @@ fn hide_secret_variable(arg: Arg) -> Arg {
     }
 }
 
-/// A flag's variable. A renamed flag uses the variable of its older name if only that one is set.
+/// Returns a flag's variable. A renamed flag uses the variable of its older name if only that one is set.
 fn variable_for(arg: &Arg, program: Program) -> Option<String> {
     let key = program.key(arg)?;
     let names = std::iter::once(key).chain(arg.get_all_aliases().unwrap_or_default());
@@ -142,7 +142,7 @@ pub(crate) fn is_named(arg: &Arg, key: &str) -> bool {
     arg.get_long() == Some(key) || arg.get_all_aliases().is_some_and(|older| older.contains(&key))
 }
 
-/// Leaves out variables that are set to nothing, as those of containers often are: they count as not set.
+/// Treats empty variables as unset. Containers often have such variables.
 pub(crate) fn without_empty_variables(command: Command) -> Command {
     let is_empty = |arg: &Arg| {
         arg.get_env()
@@ -159,7 +159,7 @@ pub(crate) fn without_empty_variables(command: Command) -> Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// The flags that are keys, each once, in the order of the help.
+/// Returns the flags that are keys, each once, in the order of the help.
 pub(crate) fn all(command: &Command, program: Program) -> Vec<&Arg> {
     let own = command.get_arguments().filter(|arg| program.key(arg).is_some());
     let of_commands = command.get_subcommands().flat_map(|sub| all(sub, program));
@@ -172,7 +172,7 @@ pub(crate) fn all(command: &Command, program: Program) -> Vec<&Arg> {
     keys
 }
 
-/// What is wrong with the part of a file that is for this program: other programs' tables are theirs to check.
+/// Returns the problems in the part of a file that applies to this program. Each program checks only its own table.
 pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<String> {
     let keys = all(command, program);
     let find = |key: &str| keys.iter().find(|arg| is_named(arg, key));
@@ -252,12 +252,12 @@ fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
     known
         .map(|known| (strsim::jaro_winkler(word, known), known))
         .filter(|(alike, known)| *alike > ALIKE || !is_far(known))
-        // A key that is one slip away wins: Jaro-Winkler overrates long common beginnings and underrates short keys.
+        // A key that is one typo away wins: Jaro-Winkler overrates long common beginnings and underrates short keys.
         .min_by(|(a, one), (b, other)| is_far(one).cmp(&is_far(other)).then(b.total_cmp(a)))
         .map(|(_, known)| known)
 }
 
-/// Why a key can't have its value.
+/// Returns the reason that a key's value is invalid, if it is.
 fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
     let Entry {
         key, line, values, ..
@@ -268,7 +268,7 @@ fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
     }
     values.iter().find_map(|value| {
         let why = refusal_of_value(arg, value).or_else(|| refusal_of_address(arg, value))?;
-        // What help does not show may be secret.
+        // A value that the help hides may be secret.
         let value = if arg.is_hide_env_values_set() {
             "what it is".to_owned()
         } else {
@@ -299,7 +299,7 @@ fn refusal_of_address(arg: &Arg, value: &str) -> Option<String> {
     (!addresses.all(is_good)).then(|| format!("write {}", forms.replace('|', " or ")))
 }
 
-/// Asks clap, with a command line of nothing but this flag.
+/// Checks a value by passing clap a command line with only this flag.
 fn refusal_of_value(arg: &Arg, value: &str) -> Option<String> {
     if let ArgAction::SetTrue = arg.get_action() {
         return (!["true", "false"].contains(&value)).then(|| "write true or false".to_owned());

@@ -1,7 +1,7 @@
-//! What wins: a flag, then a variable, then the file, then a default.
+//! Merges the sources of settings. The precedence is: flag, environment variable, file, default.
 //!
-//! clap knows the first two and the last. The file's keys become flags behind those that were given, and each is left out that a flag or a variable
-//! stands for already, or excludes. An example:
+//! clap handles all except the file. This module appends the file's keys to the command line as flags. It omits a key if a flag or a
+//! variable already sets it or conflicts with it. For example:
 //!
 //! ```text
 //! the file        [replay] listen = "0.0.0.0:7301", name = "west", archive = "/backup"
@@ -10,7 +10,7 @@
 //! what clap sees  redoubt-replay --from-archive /backup --listen=0.0.0.0:7301
 //! ```
 //!
-//! `--archive` can't be given with `--from-archive`, so it is left out: what somebody types must not need another file.
+//! `--archive` conflicts with `--from-archive`, so it is omitted. A user must not need a different file to use a flag.
 
 use crate::FILE_VARIABLE;
 use crate::file::{Entry, File};
@@ -22,9 +22,9 @@ use clap::{Arg, ArgAction, ArgMatches, Command, Id, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// What flags and variables say.
+/// The settings from flags and environment variables.
 pub(crate) struct Given {
-    /// The command line, as far as it was understood.
+    /// The part of the command line that could be parsed.
     matches: ArgMatches,
     command: Command,
     /// Names of the subcommands.
@@ -32,10 +32,11 @@ pub(crate) struct Given {
 }
 
 impl Given {
-    /// Reads a command line without minding what is missing or wrong: the file may complete it, and [`Given::complete`] tells.
+    /// Parses a command line and ignores missing or invalid arguments. The file may supply them, and [`Given::complete`] reports the
+    /// remaining errors.
     ///
     /// # Errors
-    /// When it asks for help or the version.
+    /// When the command line asks for the help or the version.
     pub(crate) fn of(command: &Command, line: &[OsString]) -> Result<Given, clap::Error> {
         let mut command = command.clone().ignore_errors(true);
         let mut matches = command.try_get_matches_from_mut(line)?;
@@ -52,12 +53,12 @@ impl Given {
         })
     }
 
-    /// Whether a switch is on. Where a line is wrong, clap may not have come to it.
+    /// Whether a switch is on. In an invalid command line, clap may stop before it reaches the switch.
     pub(crate) fn is_on(&self, switch: &str) -> bool {
         self.matches.get_one(switch).copied().unwrap_or(false)
     }
 
-    /// The log level, if a flag or its variable sets one.
+    /// Returns the log level, if a flag or its variable sets one.
     pub(crate) fn log_level(&self) -> Option<Level> {
         let arg = self
             .command
@@ -69,7 +70,7 @@ impl Given {
         Level::from_str(variable(arg)?.to_str()?, true).ok()
     }
 
-    /// The file that is named.
+    /// Returns the path of the configuration file, if one is named.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         let of_variable = || std::env::var_os(FILE_VARIABLE).filter(|path| !path.is_empty());
         self.matches
@@ -78,10 +79,10 @@ impl Given {
             .or_else(|| of_variable().map(PathBuf::from))
     }
 
-    /// Reads the command line again, with what the file adds to it.
+    /// Parses the command line again, with the flags that the file adds.
     ///
     /// # Errors
-    /// What is wrong with the whole.
+    /// When the combined settings are invalid.
     pub(crate) fn complete(
         &self,
         mut command: Command,
@@ -120,13 +121,13 @@ impl Given {
                 added.extend(flags(arg, entry));
             }
         }
-        // What follows a `--` is no flag.
+        // Words after `--` are not flags, so insert before it.
         let end = line.iter().position(|word| word == "--").unwrap_or(line.len());
         line.splice(end..end, added);
         command.try_get_matches_from(line)
     }
 
-    /// Whether the command line has it.
+    /// Whether `arg` is on the command line.
     fn is_flag(&self, arg: &Arg) -> bool {
         self.matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
     }
@@ -141,17 +142,17 @@ impl Given {
     }
 }
 
-/// What the variable of a flag says. Not asked of clap, which forgets all variables behind one that it can't understand.
+/// Reads a flag's variable directly. clap can't be asked, because it ignores all variables after the first invalid one.
 fn variable(arg: &Arg) -> Option<OsString> {
     arg.get_env().and_then(std::env::var_os)
 }
 
-/// Whether a variable sets a switch to `false`, which its absence says as well. clap would take it for one that is there.
+/// Whether a variable sets a switch to `false`. That should equal an absent switch, but clap would treat the switch as present.
 fn is_off(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue) && variable(arg).is_some_and(|value| value == "false")
 }
 
-/// What a file says of a key: the program's own table wins over what all programs share.
+/// Returns the file's entry for a flag. The program's own table overrides the shared keys.
 pub(crate) fn entry_for<'a>(arg: &Arg, program: Program, file: &'a File) -> Option<&'a Entry> {
     let of = |table: Option<&str>| {
         file.entries
@@ -161,7 +162,7 @@ pub(crate) fn entry_for<'a>(arg: &Arg, program: Program, file: &'a File) -> Opti
     of(Some(program.table())).or_else(|| of(None))
 }
 
-/// A key as it would stand on the command line: not at all where it says the default, so that it needs and excludes nothing.
+/// Converts an entry to flags. A default value yields no flag, so it neither requires nor conflicts with other flags.
 fn flags(arg: &Arg, entry: &Entry) -> Vec<OsString> {
     let defaults = arg.get_default_values();
     let said = entry.values.iter().map(|value| Some(value.as_str()));
@@ -177,7 +178,7 @@ fn flags(arg: &Arg, entry: &Entry) -> Vec<OsString> {
     entry.values.iter().filter_map(flag).map(OsString::from).collect()
 }
 
-/// The command, with a flag that no variable stands for. It is one of the subcommand at `path`, or of those above it if it is global.
+/// Removes the variable from the flag `id`. The flag belongs to the subcommand at `path`, or to a parent if it is global.
 fn without_variable(command: Command, path: &[String], id: &Id) -> Command {
     let has_it = command.get_arguments().any(|arg| arg.get_id() == id);
     match path {

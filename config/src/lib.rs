@@ -1,5 +1,5 @@
-//! Where a program's settings come from: its flags, then variables of the environment, then a configuration file that all programs of a host
-//! share, then defaults.
+//! Reads a program's settings. The precedence is: flags, environment variables, a configuration file that all programs of a host share, and
+//! defaults.
 //!
 //! ```toml
 //! endpoints = ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]   # for every program
@@ -9,9 +9,9 @@
 //! lease-ms = "2s"
 //! ```
 //!
-//! A key is the long name of a flag. Which ones there are, what they take and what they default to is read off the program's own
-//! [`clap::Command`]: a new flag is a key and a variable without another line. This crate reads the file, finds out what flags and variables
-//! leave to it, and passes that on as further flags; so each value is parsed and checked in one place only.
+//! A key is the long name of a flag. The keys, their types and their defaults come from the program's own [`clap::Command`], so a new flag
+//! is automatically a key and a variable. This crate reads the file, and passes the keys that no flag or variable overrides to clap as
+//! further flags. Each value is therefore parsed and checked in only one place.
 
 mod file;
 mod keys;
@@ -40,21 +40,21 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The variable that names the file, where no `--config` does.
+/// The variable that names the file if `--config` is absent.
 pub const FILE_VARIABLE: &str = "REDOUBT_CONFIG";
 
-/// The arguments of this process, with what variables and the configuration file add to them, and where that file is.
+/// Parses this process's arguments, and merges in the variables and the configuration file. Also returns the source of the settings.
 ///
 /// Every program begins here, so this also closes the files that the process will create to other users.
 ///
 /// # Errors
-/// The code to exit with, when there is nothing more to do: what was asked for is printed, or what is wrong.
+/// When the program should exit now, with the returned code. The requested text or the error has already been printed.
 pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
     redoubt_env::close_new_files_to_others();
     match read::<T>(program, std::env::args_os().collect()) {
         Ok(Asked::Run(args, source)) => Ok((args, source)),
         Ok(Asked::Print(text)) => {
-            // Whoever reads may have seen enough: `--print-config | head`.
+            // The reader may have closed the pipe, as in `--print-config | head`.
             let _ = std::io::stdout().write_all(text.as_bytes());
             Err(ExitCode::SUCCESS)
         }
@@ -78,11 +78,11 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
     }
 }
 
-/// clap quotes a value that it refuses, and that may be a URL with a password.
+/// Prints an error without credentials. clap quotes a value that it rejects, and that value may be a URL with a password.
 fn print_without_secrets(error: &clap::Error) {
     let text = error.to_string();
     let shown = redact_refusal(&text);
-    // A closed pipe leaves nobody to tell.
+    // If the pipe is closed, the error can't be reported.
     let _ = if error.use_stderr() && shown != text {
         std::io::stderr().write_all(shown.as_bytes())
     } else {
@@ -105,20 +105,20 @@ fn redact_refusal(text: &str) -> String {
     }
 }
 
-/// What a command line asks for.
+/// The action that a command line requests.
 #[expect(clippy::large_enum_variant, reason = "there is one, at the start")]
 enum Asked<T> {
-    /// To run with these settings.
+    /// Run with these settings.
     Run(T, Source),
-    /// To print this, and no more.
+    /// Print this text and exit.
     Print(String),
 }
 
-/// Why there is nothing to run with.
+/// The reason that the program can't run.
 enum Refusal {
-    /// As clap says it, and the file that may have a part in it. Help and the version are told this way too.
+    /// clap's error, and the file that may have contributed to it. clap also returns the help and the version as errors.
     Arguments(clap::Error, Option<PathBuf>),
-    /// What is wrong with the file, a sentence each.
+    /// A sentence for each problem in the file.
     File(Vec<String>),
 }
 
@@ -145,7 +145,7 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<Asked<T>, Re
         }
         None => File::default(),
     };
-    // What else the CLI needs depends on the command.
+    // The CLI's other requirements depend on the subcommand.
     if !(is_check && program == Program::Cli) {
         let args = given
             .complete(command.clone(), line, program, &file)
@@ -170,7 +170,7 @@ fn read_file(path: &Path, command: &Command, program: Program) -> Result<File, V
     file.map_err(|problems| problems.into_iter().map(named).collect())
 }
 
-/// The program's command line, with a variable for each flag that is a key, and with the flags of this crate.
+/// Returns the program's clap command, with a variable for each key and with this crate's own flags.
 fn command<T: Parser>(program: Program) -> Command {
     let config = clap::Arg::new("config")
         .long("config")

@@ -41,7 +41,8 @@ impl Level {
         }
     }
 
-    /// The level as a filter. The answer to SIGHUP is always logged. Libraries never log below `info`, where they show raw traffic.
+    /// Returns the level as a filter. The response to SIGHUP is always logged. Libraries never log below `info`, where they show raw
+    /// traffic.
     pub(crate) fn directives(self) -> String {
         match self {
             Level::Error | Level::Warn => format!("{},openraft=error,redoubt_config=info", self.name()),
@@ -50,13 +51,13 @@ impl Level {
     }
 }
 
-/// The filter in `RUST_LOG`, if that is set and valid.
+/// Returns the filter in `RUST_LOG`, if that is set and valid.
 pub(crate) fn rust_log() -> Option<String> {
     let directives = std::env::var(EnvFilter::DEFAULT_ENV).ok();
     directives.filter(|text| !text.is_empty() && EnvFilter::try_new(text).is_ok())
 }
 
-/// Starts logging to standard error. The result changes the filter later.
+/// Starts logging to standard error. The returned handle can change the filter.
 pub(crate) fn start(directives: &str) -> reload::Handle<EnvFilter, Registry> {
     let (filter, handle) = reload::Layer::new(EnvFilter::new(directives));
     let lines = fmt::layer()

@@ -1,12 +1,13 @@
-//! A configuration file with every key, what it means and what it defaults to: valid as it is, and with every key's `#` taken away.
+//! Generates a configuration file with every key, its meaning and its default. The file is valid as it is, and also with every key
+//! uncommented.
 
 use crate::keys::{self, Program, is_shared};
 use clap::{Arg, ArgAction, Command};
 
-/// Characters of a line of comment at most.
+/// The maximum number of characters in a comment line.
 const WIDTH: usize = 100;
 
-/// The file that says of `program` what holds without it.
+/// Returns a file that shows the defaults of `program`.
 pub(crate) fn sample(command: &Command, program: Program) -> String {
     let about = format!(
         "Settings of {}. Every key is a flag too (--KEY), and a variable of the environment: a flag wins over a variable, and a variable \
@@ -50,7 +51,7 @@ fn key(arg: &Arg) -> String {
     format!("\n{}#{name} = {}\n", comment(&said), default(arg))
 }
 
-/// The default as TOML. A key without one may be given as nothing.
+/// Returns the default as TOML. A key without a default gets an empty value.
 fn default(arg: &Arg) -> String {
     let values: Vec<String> = arg
         .get_default_values()
@@ -72,7 +73,7 @@ fn value(text: &str) -> String {
     format!("{text:?}")
 }
 
-/// Text as lines of comment.
+/// Wraps text into comment lines.
 fn comment(text: &str) -> String {
     let mut lines = String::new();
     for paragraph in text.lines() {

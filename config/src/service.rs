@@ -1,6 +1,6 @@
-//! What all services do alike: start the log, and reload at SIGHUP.
+//! Starts a service's log, and reloads its files on SIGHUP.
 //!
-//! Each file is reloaded by itself. A bad one leaves its old content in effect and does not stop the others.
+//! Each file is reloaded separately. A bad file leaves its old content in effect and does not stop the others.
 
 use crate::log::{self, LOG_LEVEL};
 use crate::{Program, Source};

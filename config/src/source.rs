@@ -1,4 +1,4 @@
-//! The file that a process was started with, and what has become of it since.
+//! Remembers the file that a process was started with, and detects later changes to it.
 
 use crate::file::File;
 use crate::keys::{self, Program};
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 pub struct Source {
     pub(crate) path: Option<PathBuf>,
     pub(crate) program: Program,
-    /// As it was at the start.
+    /// The file's content at startup.
     pub(crate) file: File,
     pub(crate) command: Command,
     /// The log filter of a flag or a variable, which overrides the file.
@@ -30,7 +30,7 @@ impl Source {
         }
     }
 
-    /// The log level that a checked file sets.
+    /// Returns the log level that a checked file sets.
     pub(crate) fn level(&self, file: &File) -> Level {
         let value = entry_for(&Level::flag(), self.program, file).and_then(|entry| entry.values.first());
         value
@@ -38,7 +38,7 @@ impl Source {
             .unwrap_or_default()
     }
 
-    /// The program's keys that `now` sets otherwise.
+    /// Returns the program's keys whose values in `now` differ from those at startup.
     pub(crate) fn changed(&self, now: &File) -> Vec<String> {
         let values = |arg: &Arg, file| entry_for(arg, self.program, file).map(|entry| &entry.values);
         keys::all(&self.command, self.program)

@@ -39,7 +39,7 @@ struct Args {
     package: Option<String>,
 }
 
-/// What a file and a command line come to, or everything that is said against them.
+/// Returns the settings from a file and a command line, or all their errors.
 fn taken(file: &str, line: &str) -> Result<Args, String> {
     let command = command::<Args>(Program::Proxy);
     let file = File::parse(file.as_bytes()).map_err(|e| e.join("\n"))?;

@@ -1,7 +1,7 @@
-//! Durations and sizes as people write them: `250ms`, `30s`, `1h 30m`, `64MiB`, `1GB`.
+//! Parses durations and sizes with units: `250ms`, `30s`, `1h 30m`, `64MiB`, `1GB`.
 //!
-//! Many flags take a plain number of milliseconds, seconds or bytes, which their names or descriptions tell. That stays as it is; a unit is understood
-//! besides.
+//! Many flags take a plain number of milliseconds, seconds or bytes, as their names or descriptions say. They accept both that number and a
+//! value with a unit.
 
 use bytesize::ByteSize;
 use clap::builder::{StringValueParser, TypedValueParser};
@@ -9,7 +9,7 @@ use clap::{Arg, Command, Error};
 use std::ffi::OsStr;
 use std::time::Duration;
 
-/// A number of milliseconds, or a duration.
+/// Returns a parser for a number of milliseconds, or a duration with a unit.
 pub fn milliseconds<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P::Value> {
     WithUnit {
         number,
@@ -17,7 +17,7 @@ pub fn milliseconds<P: TypedValueParser>(number: P) -> impl TypedValueParser<Val
     }
 }
 
-/// A number of seconds, or a duration.
+/// Returns a parser for a number of seconds, or a duration with a unit.
 pub fn seconds<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P::Value> {
     WithUnit {
         number,
@@ -25,7 +25,7 @@ pub fn seconds<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = 
     }
 }
 
-/// A number of bytes, or a size.
+/// Returns a parser for a number of bytes, or a size with a unit.
 pub fn bytes<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P::Value> {
     WithUnit {
         number,
@@ -36,18 +36,18 @@ pub fn bytes<P: TypedValueParser>(number: P) -> impl TypedValueParser<Value = P:
 /// Parses a duration with its unit.
 ///
 /// # Errors
-/// A sentence for the user, when `text` is anything else.
+/// When `text` is not a duration. The error is a sentence for the user.
 pub fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
         .map_err(|_| format!("{text:?} is no duration; write 500ms, 30s, 5m, 12h or 30d"))
 }
 
-/// A duration as [`duration`] reads it: `1day`, `10s`.
+/// Formats a duration so that [`duration`] can parse it: `1day`, `10s`.
 pub fn duration_shown(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
-/// A number of bytes as [`bytes`] reads it, in the largest unit that leaves it whole.
+/// Formats a size so that [`bytes`] can parse it, in the largest unit that gives a whole number.
 pub fn size_shown(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let whole = units
@@ -59,7 +59,7 @@ pub fn size_shown(bytes: u64) -> String {
     )
 }
 
-/// What a plain number counts.
+/// The unit of a plain number.
 #[derive(Clone, Copy)]
 enum Unit {
     Millisecond,
@@ -68,7 +68,7 @@ enum Unit {
 }
 
 impl Unit {
-    /// The number that `text` comes to.
+    /// Converts `text` to a number of this unit.
     fn count(self, text: &str) -> Result<u64, String> {
         let nanoseconds_each = match self {
             Unit::Millisecond => 1_000_000,
@@ -88,7 +88,8 @@ impl Unit {
     }
 }
 
-/// Reads what has a unit, and leaves everything else to the parser of plain numbers: its range holds for both.
+/// Converts a value with a unit to a plain number, and passes it to the parser for plain numbers. That parser's range applies to both
+/// forms.
 #[derive(Clone)]
 struct WithUnit<P> {
     number: P,

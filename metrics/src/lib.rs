@@ -1,7 +1,7 @@
-//! What monitoring reads of a program: `GET /metrics`, in the Prometheus text format, and what else it answers there.
+//! Serves `GET /metrics` in the Prometheus text format, and a program's other HTTP paths on the same port.
 //!
-//! Promises that nothing is counted for it beforehand: a [`Page`] is made when somebody asks, of the state that is there then. What
-//! stands on it is each program's to say. There is nothing global, so that several programs can run in one process.
+//! This crate keeps no counters. Each request builds a [`Page`] from the current state, and each program decides what the page contains.
+//! There is no global state, so several programs can run in one process.
 
 mod page;
 mod serve;

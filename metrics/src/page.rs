@@ -1,4 +1,4 @@
-//! Values as of one moment. Pure.
+//! A snapshot of a program's metrics. This module is pure.
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -11,12 +11,12 @@ use redoubt_types::{JournalName, Offset};
 use std::fmt;
 use std::time::Duration;
 
-/// What a sample says.
+/// The value of a sample.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
-    /// A number, a number of bytes, or yes (1) and no (0).
+    /// A count, a number of bytes, or a flag (1 or 0).
     Whole(u64),
-    /// A time.
+    /// A duration in seconds.
     Seconds(f64),
 }
 
@@ -53,7 +53,7 @@ impl EncodeGaugeValue for Value {
     }
 }
 
-/// Whose a sample is: names of labels and what they say.
+/// The names and values of a sample's labels.
 type Labels = Vec<(&'static str, String)>;
 
 /// All samples of one name.
@@ -65,7 +65,7 @@ struct Family {
     samples: Vec<(Labels, Value)>,
 }
 
-/// What a program tells of itself at one moment. What is not known then is left out.
+/// A program's metrics at one moment. Unknown values are omitted.
 #[derive(Debug)]
 pub struct Page {
     program: &'static str,
@@ -73,7 +73,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// An empty one of `program`, with which every name begins.
+    /// Creates an empty page. `program` is the prefix of every metric's name.
     pub fn of(program: &'static str) -> Self {
         Page {
             program,
@@ -81,17 +81,17 @@ impl Page {
         }
     }
 
-    /// A value that goes up and down. The name ends with its unit, if it has one.
+    /// Adds a value that can go up and down. The name ends with its unit, if it has one.
     pub fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<Value>) {
         self.gauges(name, help, [(Vec::new(), value.into())]);
     }
 
-    /// The same where it is known.
+    /// Adds a gauge if its value is known.
     pub fn gauge_if(&mut self, name: &'static str, help: &'static str, value: Option<impl Into<Value>>) {
         self.gauges(name, help, value.map(|value| (Vec::new(), value.into())));
     }
 
-    /// One value for each of several things, told apart by labels.
+    /// Adds a gauge with several samples, which differ in their labels.
     pub fn gauges(
         &mut self,
         name: &'static str,
@@ -101,7 +101,7 @@ impl Page {
         self.family(name, help, false, samples.into_iter().collect());
     }
 
-    /// Which of `all` something is: that one is 1, the others are 0, so that no series comes and goes.
+    /// Adds a sample for each state in `all`: 1 for `now` and 0 for the others. No series then appears or disappears.
     pub fn state(
         &mut self,
         name: &'static str,
@@ -116,7 +116,7 @@ impl Page {
         self.gauges(name, help, samples);
     }
 
-    /// What only ever grows as long as the program runs. `_total` is put behind the name.
+    /// Adds a value that only grows while the program runs. The name gets the suffix `_total`.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
         self.family(name, help, true, vec![(Vec::new(), value.into())]);
     }
@@ -168,14 +168,14 @@ impl Page {
         }
     }
 
-    /// In the Prometheus text format.
+    /// Renders the page in the Prometheus text format.
     pub fn into_text(self) -> String {
         let mut registry = Registry::with_prefix(self.program);
         for family in self.families {
             registry.register_collector(Box::new(family));
         }
         let mut text = String::new();
-        // A string takes all that is written to it.
+        // Writing to a string can't fail.
         let _infallible = prometheus_text::encode(&mut text, &registry);
         text
     }

@@ -1,6 +1,6 @@
-//! The way to whoever asks: HTTP/1.1 over the network seam.
+//! Serves HTTP/1.1 over the network interface.
 //!
-//! Promises that nobody who asks, or does not, costs more than a few connections for a few seconds.
+//! The number of connections and the duration of each are limited, so slow or silent clients cost little.
 
 use crate::Page;
 use crate::token::Token;
@@ -24,33 +24,33 @@ use tokio::sync::Semaphore;
 
 /// Maximum open connections. Each monitor and load balancer needs one.
 const OPEN_MAX: usize = 128;
-/// Maximum size of a request's headers. It leaves room for a browser's cookies. A body is never read.
+/// Maximum size of a request's headers. It leaves space for a browser's cookies. A body is never read.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// Where metrics are told, and to whom.
+/// The address and the access settings of the metrics port.
 #[derive(Clone, Debug, Default)]
 pub struct Place {
     /// `host:port`.
     pub address: String,
-    /// A file whose only line is the token that whoever asks for `/metrics` has to show. It is read each time.
+    /// A file whose only line is the token that a request for `/metrics` must carry. It is read for each request.
     pub token_file: Option<PathBuf>,
-    /// What this port shares with the others of its service.
+    /// The options that this port shares with the service's other ports.
     pub ports: PortOptions,
 }
 
-/// What a program answers to a `GET` of its own.
+/// A program's response to a `GET` of one of its own paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
-    /// An object in JSON.
+    /// The body, a JSON object.
     pub json: String,
 }
 
-/// Listens at `place`, and answers `GET /metrics` there with what `page` says then, until the returned task is dropped.
+/// Listens at `place`, and answers each `GET /metrics` with the result of `page`, until the returned task is dropped.
 ///
 /// # Errors
-/// When the address can't be had.
+/// When the address can't be bound.
 pub async fn serve<F, P>(env: &Env, place: Place, page: F) -> io::Result<Task<()>>
 where
     F: Fn() -> P + Send + Sync + 'static,
@@ -59,10 +59,10 @@ where
     serve_with(env, place, page, |_, _| std::future::ready(None)).await
 }
 
-/// As [`serve`]; any other path is answered with what `more` says to the path and its query, if it does.
+/// Works like [`serve`], and also passes the path and query of every other request to `more`, which may answer it.
 ///
 /// # Errors
-/// When the address can't be had.
+/// When the address can't be bound.
 pub async fn serve_with<F, P, M, A>(env: &Env, place: Place, page: F, more: M) -> io::Result<Task<()>>
 where
     F: Fn() -> P + Send + Sync + 'static,
@@ -139,7 +139,7 @@ fn with_expiries(mut page: Page, reloads: &Reloads) -> Page {
     page
 }
 
-/// One request, and the end of its connection.
+/// Answers one request and closes its connection.
 async fn answer<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
     token: Option<&Token>,
     conn: Box<dyn Conn>,
@@ -151,7 +151,7 @@ async fn answer<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
     let served = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(REQUEST_BYTES_MAX)
-        // The deadline of the connection is also this one.
+        // The connection's deadline covers the headers too.
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(conn), service)
         .await;
@@ -248,7 +248,7 @@ mod tests {
             let value = answer.rsplit(' ').next().unwrap();
             value.trim().parse::<f64>().unwrap()
         };
-        // One that says nothing keeps nobody waiting.
+        // A silent client delays no other.
         let _silent = env.net().connect(&address).await.unwrap();
         let first = seconds().await;
         assert!(seconds().await > first);
@@ -289,7 +289,7 @@ mod tests {
             status("/metrics", "authorization: Bearer open-sesame\r\n").await,
             "200"
         );
-        // Probes of a load balancer have none.
+        // A load balancer's probes have no token.
         assert_eq!(status("/live", "").await, "200");
         std::fs::write(file.path(), "another\n").unwrap();
         assert_eq!(

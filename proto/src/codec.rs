@@ -1,4 +1,4 @@
-//! Messages as gRPC carries them.
+//! The gRPC codec for messages.
 
 use prost::Message;
 use std::marker::PhantomData;
@@ -6,8 +6,8 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// As [`ProstCodec`], but a message gets room for all of itself before it is encoded: else the buffer grows by doubling, and
-/// a large message is copied once more, within the buffer that it is copied to.
+/// A codec like [`ProstCodec`] that reserves space for the whole message before encoding it. Otherwise the buffer grows by doubling, which
+/// copies a large message once more.
 pub struct RoomyCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for RoomyCodec<T, U> {

@@ -1,4 +1,4 @@
-//! Between wire and nouns. A field that can't be read is named in the error, with what it held.
+//! Converts between wire messages and the shared types. An error names the invalid field and its content.
 
 use crate::v1;
 use redoubt_types::{
@@ -6,7 +6,7 @@ use redoubt_types::{
     ReplId, RunId, WallTime,
 };
 
-/// A field of a message that could not be read.
+/// A message field with an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("field `{field}`: {why}")]
 pub struct InvalidField {
@@ -15,7 +15,7 @@ pub struct InvalidField {
 }
 
 impl InvalidField {
-    /// The field `field` is unusable because of `why`.
+    /// Creates an error that says `why` the field `field` is invalid.
     pub fn new(field: &'static str, why: impl Into<String>) -> Self {
         InvalidField {
             field,
@@ -36,15 +36,15 @@ macro_rules! parsed {
     };
 }
 parsed!(
-    /// A replid from its 40 digits.
+    /// Parses a replid from its 40 digits.
     replid -> ReplId
 );
 parsed!(
-    /// A run id from its 40 digits.
+    /// Parses a run id from its 40 digits.
     run_id -> RunId
 );
 parsed!(
-    /// A cluster id from its 32 digits.
+    /// Parses a cluster id from its 32 digits.
     cluster_id -> ClusterId
 );
 
@@ -60,19 +60,19 @@ macro_rules! nonzero {
     };
 }
 nonzero!(
-    /// An epoch.
+    /// Decodes an epoch.
     epoch -> Epoch
 );
 nonzero!(
-    /// A writer process.
+    /// Decodes a writer's holder id.
     holder -> HolderId
 );
 nonzero!(
-    /// A journal node's incarnation.
+    /// Decodes a journal node's id.
     node_id -> NodeId
 );
 
-/// A lineage step to the wire.
+/// Encodes a lineage step.
 pub fn lineage_step(step: &LineageStep) -> v1::LineageStep {
     v1::LineageStep {
         replid: step.replid.to_string(),
@@ -81,7 +81,7 @@ pub fn lineage_step(step: &LineageStep) -> v1::LineageStep {
     }
 }
 
-/// A lineage step from the wire.
+/// Decodes a lineage step.
 ///
 /// # Errors
 /// [`InvalidField`] when its replid is malformed.
@@ -93,12 +93,12 @@ pub fn lineage_step_from(step: &v1::LineageStep) -> Result<LineageStep, InvalidF
     })
 }
 
-/// A lineage to the wire, oldest step first.
+/// Encodes a lineage, oldest step first.
 pub fn lineage_to(lineage: &Lineage) -> Vec<v1::LineageStep> {
     lineage.steps().map(lineage_step).collect()
 }
 
-/// A lineage from the wire.
+/// Decodes a lineage.
 ///
 /// # Errors
 /// [`InvalidField`] when it is empty, goes backwards, or holds a malformed replid.
@@ -110,7 +110,7 @@ pub fn lineage_from(steps: &[v1::LineageStep]) -> Result<Lineage, InvalidField> 
     Lineage::from_steps(&steps).ok_or_else(|| InvalidField::new("lineage", "is empty or goes backwards"))
 }
 
-/// A base's name to the wire.
+/// Encodes a base's name.
 pub fn base_name(name: &BaseName) -> v1::BaseName {
     v1::BaseName {
         at: name.at.get(),
@@ -118,7 +118,7 @@ pub fn base_name(name: &BaseName) -> v1::BaseName {
     }
 }
 
-/// A base's name from the wire.
+/// Decodes a base's name.
 pub fn base_name_from(name: &v1::BaseName) -> BaseName {
     BaseName {
         at: Offset::new(name.at),
@@ -126,7 +126,7 @@ pub fn base_name_from(name: &v1::BaseName) -> BaseName {
     }
 }
 
-/// A base's manifest to the wire.
+/// Encodes a base's manifest.
 pub fn base(base: &Base) -> v1::Base {
     v1::Base {
         at: base.name.at.get(),
@@ -144,10 +144,10 @@ pub fn base(base: &Base) -> v1::Base {
     }
 }
 
-/// A base's manifest from the wire.
+/// Decodes a base's manifest.
 ///
 /// # Errors
-/// [`InvalidField`] when its replid is malformed, its digest no digest, or its RDB empty.
+/// [`InvalidField`] when its replid is malformed, its digest does not have 16 bytes, or its RDB is empty.
 pub fn base_from(base: &v1::Base) -> Result<Base, InvalidField> {
     let digest: [u8; 16] =
         base.digest.as_ref().try_into().map_err(|_| {
@@ -174,7 +174,7 @@ pub fn base_from(base: &v1::Base) -> Result<Base, InvalidField> {
     })
 }
 
-/// A quota to the wire.
+/// Encodes a quota.
 pub fn quota(quota: Quota) -> v1::Quota {
     v1::Quota {
         disk_bytes: quota.disk_bytes,
@@ -182,7 +182,7 @@ pub fn quota(quota: Quota) -> v1::Quota {
     }
 }
 
-/// A quota from the wire. An absent one sets no limit.
+/// Decodes a quota. An absent quota sets no limit.
 pub fn quota_from(quota: Option<v1::Quota>) -> Quota {
     let quota = quota.unwrap_or_default();
     Quota {

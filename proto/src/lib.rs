@@ -1,5 +1,5 @@
-//! The wire of Redoubt: `redoubt.v1`, generated from the .proto files beside this crate, and the conversions
-//! between its messages and the nouns of `redoubt_types`.
+//! Redoubt's gRPC API `redoubt.v1`, generated from this crate's .proto files, and the conversions between its messages and the types of
+//! `redoubt_types`.
 
 /// Messages and services of `redoubt.v1`.
 #[allow(
@@ -13,12 +13,12 @@ pub mod v1 {
     tonic::include_proto!("redoubt.v1");
 }
 
-/// All of them as descriptors, for who asks a server what it understands.
+/// The descriptors of all messages and services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("redoubt");
 
-/// [`v1::ReplicaReport::state`] of a running server that is being adopted: until the journal has its dataset, nothing is durable.
+/// The [`v1::ReplicaReport::state`] of a running server that is being adopted. Nothing is durable until the journal has its dataset.
 pub const ADOPTING: &str = "adopting";
-/// That state from then on, until a proxy serves.
+/// The state of an adopted server once the journal has its dataset, until a proxy serves.
 pub const ADOPTED: &str = "adopted";
 
 mod codec;

@@ -1,39 +1,37 @@
-//! The digest: 128 bits of what a dataset means.
+//! The digest: a 128-bit hash of a dataset's logical content.
 //!
-//! SipHash-2-4 with 128 bits of output and a fixed key, over bytes only: every number is written in little
-//! endian and every string behind its length, so that the result depends on neither platform nor release.
-//! Where order means nothing, hashes are added modulo 2^128. That is for accidents and faults; it is no
-//! defence against somebody who chooses the data in order to collide.
+//! It is SipHash-2-4 with 128 bits of output and a fixed key. Every number is hashed in little endian, and every string after its length,
+//! so the result depends on neither platform nor release. The hashes of unordered parts are added modulo 2^128. This detects accidents and
+//! faults, but does not resist an attacker who chooses data that collides.
 
 use siphasher::sip128::{Hasher128, SipHasher24};
 use std::fmt;
 use std::hash::Hasher;
 
-/// Changes whenever the digest of any dataset changes. Digests of different versions say nothing about each
-/// other.
+/// The version of the digest. It changes whenever any dataset's digest changes. Digests of different versions can't be compared.
 pub const DIGEST_VERSION: u32 = 1;
 
 const KEY: &[u8; 16] = b"redoubt-rdb-0001";
 
-/// 128 bits of what a dataset or a key means.
+/// A 128-bit hash of the logical content of a dataset or a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(u128);
 
 impl Digest {
-    /// The digest of nothing.
+    /// The digest of an empty dataset.
     pub const EMPTY: Digest = Digest(0);
 
-    /// A digest as it was read from disk or wire.
+    /// Decodes a digest from its disk or wire form.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Digest(u128::from_be_bytes(bytes))
     }
 
-    /// The digest as it goes to disk or wire.
+    /// Encodes the digest for disk or wire.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
 
-    /// This and `other`, in either order.
+    /// Combines two digests. The order does not matter.
     #[must_use]
     pub const fn and(self, other: Digest) -> Digest {
         Digest(self.0.wrapping_add(other.0))
@@ -51,52 +49,48 @@ impl fmt::Display for Digest {
 pub(crate) struct Sip(SipHasher24);
 
 impl Sip {
-    /// A hash of something of the kind `tag`.
+    /// Starts a hash. `tag` identifies the kind of item that is hashed.
     pub(crate) fn new(tag: u8) -> Sip {
         let mut sip = SipHasher24::new_with_key(KEY);
         sip.write(&[tag]);
         Sip(sip)
     }
 
-    /// Bytes of a string whose length was written.
+    /// Hashes bytes of a string whose length was already hashed.
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.0.write(bytes);
     }
 
-    /// One byte.
     pub(crate) fn byte(&mut self, byte: u8) {
         self.0.write(&[byte]);
     }
 
-    /// A number.
     pub(crate) fn number(&mut self, n: u64) {
         self.0.write(&n.to_le_bytes());
     }
 
-    /// A string.
+    /// Hashes a string's length and bytes.
     pub(crate) fn str(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.raw(bytes);
     }
 
-    /// A time or none, milliseconds.
+    /// Hashes an optional time in milliseconds.
     pub(crate) fn time(&mut self, time_ms: Option<i64>) {
         self.byte(u8::from(time_ms.is_some()));
         self.number(time_ms.unwrap_or(0).cast_unsigned());
     }
 
-    /// The hash of something else.
     pub(crate) fn digest(&mut self, digest: Digest) {
         self.0.write(&digest.0.to_le_bytes());
     }
 
-    /// The hash.
     pub(crate) fn finish(&self) -> Digest {
         Digest(self.0.finish128().as_u128())
     }
 }
 
-/// Digests of parts without an order, and how many they are.
+/// The sum of the digests of unordered parts, and their number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bag {
     pub(crate) sum: Digest,
@@ -110,7 +104,7 @@ impl Bag {
         self.count += 1;
     }
 
-    /// Writes the whole into the hash of what has these parts.
+    /// Writes the number and the sum into the hash of the value that has these parts.
     pub(crate) fn write_to(&self, sip: &mut Sip) {
         sip.number(self.count);
         sip.digest(self.sum);

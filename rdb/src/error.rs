@@ -1,8 +1,8 @@
-//! Why an RDB is refused.
+//! The errors of the RDB reader.
 
 use crate::{KeyName, Magic, newest};
 
-/// Why an RDB is refused. None of these can be retried: the same bytes fail in the same way.
+/// The reason that an RDB is refused. None can be retried, because the same bytes fail in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     /// The first bytes are not those of an RDB.
@@ -17,85 +17,85 @@ pub enum RdbError {
         newest(*magic)
     )]
     UnknownVersion {
-        /// Whose numbering it is.
+        /// The product whose version numbers apply.
         magic: Magic,
         /// The version in the file.
         version: u32,
     },
-    /// A type of value that this reader does not know in this version.
+    /// A value type that this reader does not know in this version.
     #[error("RDB version {version}: type {type_byte} is unknown here (at byte {at})")]
     UnknownType {
         /// The version in the file.
         version: u32,
-        /// The type.
+        /// The type byte.
         type_byte: u8,
-        /// Where the byte stands.
+        /// The byte's position in the file.
         at: u64,
     },
-    /// An opcode that this reader does not know, or whose meaning it can't do justice.
+    /// An opcode that this reader does not know or can't interpret correctly.
     #[error("RDB version {version}: opcode {opcode} is unknown here (at byte {at})")]
     UnknownOpcode {
         /// The version in the file.
         version: u32,
         /// The opcode.
         opcode: u8,
-        /// Where the byte stands.
+        /// The byte's position in the file.
         at: u64,
     },
     /// The structure is broken.
     #[error("the RDB is broken at byte {at}: {what}")]
     Broken {
-        /// What is wrong.
+        /// A description of the fault.
         what: &'static str,
-        /// How far it had been read.
+        /// The number of bytes read so far.
         at: u64,
     },
-    /// Something that has to be held whole is longer than this reader holds.
+    /// An element that must be buffered whole exceeds the reader's limit.
     #[error("the RDB has an element of {bytes} bytes at byte {at}, of which at most {bytes_max} are held")]
     TooLarge {
         /// Its declared length.
         bytes: u64,
-        /// The limit, bytes.
+        /// The limit in bytes.
         bytes_max: u64,
-        /// How far it had been read.
+        /// The number of bytes read so far.
         at: u64,
     },
-    /// One of these, in a key's value.
+    /// Another of these errors, within a key's value.
     #[error("{why}, in key {key}")]
     InKey {
-        /// Which.
+        /// The key.
         key: Box<KeyName>,
-        /// What it is.
+        /// The error.
         why: Box<RdbError>,
     },
-    /// The RDB ended, and bytes follow.
+    /// More bytes follow the end of the RDB.
     #[error("bytes follow the end of the RDB, which is at byte {at}")]
     BytesBehind {
         /// The length of the RDB.
         at: u64,
     },
-    /// The bytes ended before the RDB.
+    /// The input ended before the RDB was complete.
     #[error("the RDB is cut off: it does not end within {bytes} bytes")]
     Truncated {
-        /// Bytes that were read.
+        /// The number of bytes read.
         bytes: u64,
     },
     /// The RDB's own checksum does not match its bytes.
     #[error("the RDB's CRC-64 is {stored:016x}, its bytes have {computed:016x}")]
     WrongCrc {
-        /// As the file has it.
+        /// The checksum stored in the file.
         stored: u64,
-        /// As its bytes have it.
+        /// The checksum computed from the bytes.
         computed: u64,
     },
 }
 
-/// What is wrong, before it is known where.
+/// An error without its position in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A value that has ended holds nothing. Servers pass over its key: old ones left such behind.
+    /// A complete value has no elements. Servers skip such a key, because old versions wrote them.
     Empty,
-    /// What is packed contradicts itself. Servers load it without looking.
+    /// A packed encoding is inconsistent. Servers load it without checking.
     Odd(&'static str),
     /// See [`RdbError::Broken`].
     Broken(&'static str),
@@ -108,7 +108,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// The error, at byte `at` of a file of `version`.
+    /// Converts this to an error at byte `at` of a file with `version`.
     pub(crate) fn at(self, at: u64, version: u32) -> RdbError {
         match self {
             Fault::Empty => RdbError::Broken {

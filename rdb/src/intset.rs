@@ -1,10 +1,10 @@
-//! Intsets: sets whose members are all numbers. Size of a member (2, 4 or 8), their count, and the members in
-//! ascending order; everything in little endian.
+//! Reads intsets, the encoding of sets whose members are all integers. An intset has the size of a member (2, 4 or 8), the number of
+//! members, and the members in ascending order, all in little endian.
 
 use crate::error::Fault;
 use crate::listpack::take;
 
-/// The members of an intset.
+/// Returns the members of an intset.
 pub(crate) fn members(bytes: &[u8]) -> Result<impl Iterator<Item = i64>, Fault> {
     let mut rest = bytes;
     let head = take::<4>(&mut rest).zip(take::<4>(&mut rest));

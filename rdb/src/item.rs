@@ -1,7 +1,7 @@
-//! What an RDB holds, in a form that another server can be given by its clients.
+//! Presents the content of an RDB in a form that a client can write to another server.
 //!
-//! Decides what stands for a value there: the bytes of the file as they are, in the envelope of `DUMP`. Nothing is encoded anew, so a
-//! server that reads the file's version takes them. Hashes whose fields expire can be taken apart, for those who want other times.
+//! A value is the file's own bytes, wrapped in the `DUMP` format. Nothing is re-encoded, so any server that reads the file's version
+//! accepts it. A hash with expiring fields can also be read field by field, for callers that change the expiry times.
 
 use crate::error::{Fault, RdbError};
 use crate::lexer::{HELD_BYTES_MAX, Input, Lexer};
@@ -10,17 +10,17 @@ use crate::value::each_field;
 use crc_fast::{CrcAlgorithm, checksum};
 use redoubt_types::Db;
 
-/// Room that is kept for the next value, bytes.
+/// The buffer capacity that is kept for the next value.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// Something that an RDB holds.
+/// One item of an RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Item<'a> {
     /// The code of a function library.
     Function(&'a [u8]),
     /// A key.
     Key(KeyItem<'a>),
-    /// What a module wrote beside all keys: there is no command that gives it to a server.
+    /// A module's data that belongs to no key. No command can write it to a server.
     ModuleAux,
 }
 
@@ -31,39 +31,38 @@ pub struct KeyItem<'a> {
     pub db: Db,
     /// Its name.
     pub key: &'a [u8],
-    /// When it expires, milliseconds since 1970.
+    /// Its expiry time in milliseconds since 1970.
     pub expires_at_ms: Option<i64>,
     type_byte: u8,
     magic: Magic,
     version: u32,
-    /// What modules keep of the key, with its opcode in front.
+    /// The key's module metadata, preceded by its opcode.
     metadata: &'a [u8],
     value: &'a [u8],
 }
 
 impl KeyItem<'_> {
-    /// What `DUMP` would answer, and `RESTORE` takes.
+    /// Returns the value as `DUMP` returns it and `RESTORE` accepts it.
     pub fn dump(&self) -> Vec<u8> {
         dump(self.metadata, self.type_byte, self.value, self.version)
     }
 
-    /// Whether it is a hash of which fields may expire.
+    /// Whether it is a hash whose fields may expire.
     pub fn fields_may_expire(&self) -> bool {
-        // The numbers are the same in both numberings of versions.
+        // Redis and Valkey use the same numbers for these types.
         matches!(self.type_byte, 22..=25)
     }
 
-    /// Shows name, value and expiry (milliseconds since 1970) of each field of such a hash.
+    /// Calls `each` with the name, value and expiry (milliseconds since 1970) of each field of such a hash.
     ///
     /// # Errors
-    /// When it is none.
+    /// When the value is not such a hash.
     pub fn each_field(&self, mut each: impl FnMut(&[u8], &[u8], Option<i64>)) -> Result<(), RdbError> {
         each_field(self.type_byte, self.magic, self.value, &mut each).map_err(|f| f.at(0, self.version))
     }
 }
 
-/// The envelope of a serialized value: what modules keep of its key, its type, itself, the version of the format, and a checksum of all
-/// that.
+/// Builds the `DUMP` format: the key's module metadata, the type, the value, the format's version, and a checksum of all these.
 fn dump(metadata: &[u8], type_byte: u8, value: &[u8], version: u32) -> Vec<u8> {
     let mut out = Vec::with_capacity(metadata.len() + value.len() + 11);
     out.extend_from_slice(metadata);
@@ -76,28 +75,28 @@ fn dump(metadata: &[u8], type_byte: u8, value: &[u8], version: u32) -> Vec<u8> {
     out
 }
 
-/// A dump of `version` that holds no value: a server that reads the version says that the data is bad, and any other that the version
-/// is. Nothing comes of it in either case.
+/// Returns a dump of `version` without a value, to test whether a server reads that version. A server that does complains about the data,
+/// and any other complains about the version. Neither creates a key.
 pub fn empty_dump(version: u32) -> Vec<u8> {
-    // No type has this number, which is an opcode's.
+    // This number is an opcode, so it is never a valid type.
     dump(b"", 0xff, b"", version)
 }
 
-/// Who is told of what goes by.
+/// Receives the items that the reader passes.
 pub(crate) trait Watch {
-    /// Bytes of a value or a library, as they stand in the file.
+    /// Receives raw bytes of a value or a function library.
     fn raw(&mut self, bytes: &[u8]) -> Result<(), Fault>;
-    /// They were a library's, and all of them.
+    /// The raw bytes were a complete function library.
     fn function(&mut self) -> Result<(), Fault>;
-    /// They were this key's, and all of them. Of the first ones so many are what modules keep of it.
+    /// The raw bytes were this key's complete value. The first `metadata_bytes` of them are its module metadata.
     fn key(&mut self, seen: &KeySeen<'_>, type_byte: u8, magic: Magic, version: u32, metadata_bytes: usize);
-    /// They were of nothing that there is.
+    /// The raw bytes were an empty value, which is skipped.
     fn nothing(&mut self);
-    /// A module's own data went by.
+    /// The reader has passed a module's own data.
     fn module_aux(&mut self);
 }
 
-/// Is told of keys and holds nothing.
+/// Reports keys and buffers nothing.
 pub(crate) struct Keys<F>(pub(crate) F);
 
 impl<F: FnMut(&KeySeen<'_>)> Watch for Keys<F> {
@@ -118,7 +117,7 @@ impl<F: FnMut(&KeySeen<'_>)> Watch for Keys<F> {
     fn module_aux(&mut self) {}
 }
 
-/// Is told of everything, and holds one value.
+/// Reports every item, and buffers one value at a time.
 pub(crate) struct Items<F> {
     pub(crate) held: Vec<u8>,
     pub(crate) each: F,

@@ -1,22 +1,20 @@
-//! The format's primitives: fixed bytes, lengths, strings; each can be cut at any byte.
+//! Reads the format's primitives: fixed-size fields, lengths and strings. The input may be split at any byte.
 //!
-//! Promises that a call which says "not yet" has taken all input and goes on with the next as if there had
-//! been no cut. Holds at most [`HELD_BYTES_MAX`] of one string, and only of those that are asked for whole
-//! (key names, packed encodings, aux fields); others are handed on piece by piece. Nothing is allocated by a
-//! declared length.
+//! A call that returns "not yet" has consumed all its input, and the next call continues as if there were no split. Only strings that are
+//! requested whole (key names, packed encodings, aux fields) are buffered, up to [`HELD_BYTES_MAX`]. Other strings are passed on in pieces.
+//! A declared length never determines an allocation.
 
 use crate::digest::Sip;
 use crate::error::Fault;
 use crate::lzf::Lzf;
 use crate::number::Decimal;
 
-/// Bytes of a string that is held whole at most. Servers refuse to let a listpack grow beyond 1 GiB, and a
-/// key beyond 512 MB by default.
+/// The maximum size of a string that is buffered whole. Servers limit a listpack to 1 GiB, and a key to 512 MB by default.
 pub(crate) const HELD_BYTES_MAX: u64 = 1 << 30;
-/// Room that is kept for the next string, bytes.
+/// The buffer capacity that is kept for the next string.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// What is there to be read.
+/// The available input, and the position in it.
 pub(crate) struct Input<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -27,12 +25,12 @@ impl<'a> Input<'a> {
         Input { bytes, at: 0 }
     }
 
-    /// Bytes that were taken.
+    /// Returns the number of consumed bytes.
     pub(crate) fn taken(&self) -> usize {
         self.at
     }
 
-    /// What is left.
+    /// Returns the unconsumed bytes.
     pub(crate) fn rest(&self) -> &'a [u8] {
         &self.bytes[self.at..]
     }
@@ -46,11 +44,11 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Where a string goes.
+/// Receives a string in pieces.
 pub(crate) trait Sink {
-    /// Its length, before its bytes.
+    /// Receives the string's length, before its bytes.
     fn begin(&mut self, bytes: u64) -> Result<(), Fault>;
-    /// Some of its bytes.
+    /// Receives the next bytes.
     fn piece(&mut self, bytes: &[u8]);
 }
 
@@ -65,7 +63,7 @@ impl Sink for Sip {
     }
 }
 
-/// Of a string that means nothing to us.
+/// A sink that discards the string.
 pub(crate) struct Nowhere;
 
 impl Sink for Nowhere {
@@ -94,14 +92,14 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// A length, or the way in which a string is encoded instead.
+/// A length, or the special encoding of a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Length {
     Plain(u64),
     Encoded(u8),
 }
 
-/// Where in a string the input was cut.
+/// The reader's position within a string.
 #[derive(Default)]
 enum Text {
     #[default]
@@ -113,7 +111,7 @@ enum Text {
     Raw(u64),
 }
 
-/// Reads primitives. All of one primitive is read before the next is begun.
+/// Reads primitives. The caller must finish one primitive before it starts the next.
 #[derive(Default)]
 pub(crate) struct Lexer {
     small: [u8; 16],
@@ -123,7 +121,7 @@ pub(crate) struct Lexer {
 }
 
 impl Lexer {
-    /// `n` bytes, 16 at most, in front of those that mean nothing.
+    /// Reads `n` bytes, at most 16, into the front of an array. The rest of the array is meaningless.
     fn gather(&mut self, n: usize, input: &mut Input<'_>) -> Option<[u8; 16]> {
         let piece = input.up_to((n - self.filled) as u64);
         self.small[self.filled..self.filled + piece.len()].copy_from_slice(piece);
@@ -135,18 +133,17 @@ impl Lexer {
         Some(self.small)
     }
 
-    /// `N` bytes, 16 at most.
+    /// Reads `N` bytes, at most 16.
     pub(crate) fn fixed<const N: usize>(&mut self, input: &mut Input<'_>) -> Option<[u8; N]> {
         let all = self.gather(N, input)?;
         all.first_chunk().copied()
     }
 
-    /// One byte.
     pub(crate) fn byte(&mut self, input: &mut Input<'_>) -> Option<u8> {
         self.fixed::<1>(input).map(|[byte]| byte)
     }
 
-    /// A point in time, milliseconds.
+    /// Reads a time in milliseconds.
     pub(crate) fn millis(&mut self, input: &mut Input<'_>) -> Option<i64> {
         self.fixed(input).map(i64::from_le_bytes)
     }
@@ -177,7 +174,7 @@ impl Lexer {
         Ok(Some(Length::Plain(n)))
     }
 
-    /// A length or a count.
+    /// Reads a length or a count.
     pub(crate) fn length(&mut self, input: &mut Input<'_>) -> Result<Option<u64>, Fault> {
         match self.length_or_encoding(input)? {
             Some(Length::Plain(n)) => Ok(Some(n)),
@@ -186,7 +183,7 @@ impl Lexer {
         }
     }
 
-    /// A string, piece by piece. `true` when it has ended.
+    /// Passes a string to `sink` in pieces. Returns `true` when the string has ended.
     pub(crate) fn string(&mut self, input: &mut Input<'_>, sink: &mut impl Sink) -> Result<bool, Fault> {
         loop {
             match &mut self.text {
@@ -257,7 +254,7 @@ impl Lexer {
         Ok(true)
     }
 
-    /// A string whole, when all of it is there.
+    /// Returns a whole string, once all of it has arrived.
     pub(crate) fn whole<'s, 'a: 's>(&'s mut self, input: &mut Input<'a>) -> Result<Option<&'s [u8]>, Fault> {
         if let Some(bytes) = self.uncut(input) {
             return Ok(Some(bytes));
@@ -268,7 +265,7 @@ impl Lexer {
         Ok(if ended? { Some(&self.held) } else { None })
     }
 
-    /// A short plain string that is there as a whole: most are.
+    /// The fast path for the usual case: a short, plain string that is wholly in the input.
     fn uncut<'a>(&self, input: &mut Input<'a>) -> Option<&'a [u8]> {
         if self.filled > 0 || !matches!(self.text, Text::Head) {
             return None;

@@ -1,24 +1,21 @@
-//! What an RDB says, read as it streams by: whether it is whole, and a digest of what it *means*.
+//! Reads an RDB as a stream, checks that it is complete, and computes a digest of its *logical content*.
 //!
-//! A base is trusted only when RDB's own checksum holds, its structure is whole, and it says the same as the
-//! RDB of a live replica at the same offset (H16, H19). Two servers that hold the same write different
-//! files: encodings, the order of keys and of hash tables, LRU fields, compression, caches within values and what chance decided all
-//! differ. A summary's `meaning` is the same for all of them, and differs when anything differs that a client could see (`value` lists
-//! what counts). Where a meaning can't be read, as of most modules' values, nobody is told that they differ ([`Unread`]). In which keys two
-//! datasets differ is what a [`Sketch`] of each can say.
+//! A base is trusted only if its RDB checksum is correct, its structure is complete, and it has the same content as the RDB of a live
+//! replica at the same offset (H16, H19). Two servers with equal data write different files: encodings, the order of keys and hash tables,
+//! LRU fields, compression, caches within values and random choices all differ. A summary's `meaning` is the same for all these files, and
+//! changes with anything that a client could see (`value` lists what counts). A value that can't be interpreted, such as most module
+//! values, is never reported as different ([`Unread`]). A [`Sketch`] of each of two datasets shows the keys in which they differ.
 //!
-//! Servers load more than what is in good order, and so does this reader: it refuses what they refuse, and what it can't walk through.
+//! Servers load some irregular files, and so does this reader. It refuses only files that servers refuse, and files that it can't traverse.
 //!
-//! Everything here is bytes in, decisions out: no I/O, no clock, no task, no randomness. An RDB may be cut
-//! anywhere; it is read in linear time, and memory is bounded by one element (`lexer` says which are held
-//! whole) however long the strings are and whatever lengths the file claims; by one value, where another server is to be given what
-//! the file holds ([`Item`]).
+//! The crate is pure: it uses no I/O, clock, task or randomness. The input may be split anywhere, and is read in linear time. Memory is
+//! bounded by one element, whatever lengths the file has or claims (`lexer` says which strings are buffered whole). When the content is
+//! read for another server ([`Item`]), memory is bounded by one value.
 //!
-//! In data-path order: primitives of the format (`lexer`, `lzf`), packed encodings (`listpack`, `ziplist`,
-//! `zipmap`, `intset`), one key's value (`value`), the whole file ([`RdbReader`], [`Summary`]), and a file on its way from a master ([`Transfer`]).
+//! In data-path order, the modules read the format's primitives (`lexer`, `lzf`), packed encodings (`listpack`, `ziplist`, `zipmap`,
+//! `intset`), one key's value (`value`), the whole file ([`RdbReader`], [`Summary`]), and a file that a master is sending ([`Transfer`]).
 //!
-//! Facts about the format are those of `rdb.c` and `rdb.h` of Redis 7.4 and 8.6 and of Valkey 9.0, seen in files of
-//! the servers that the tests run.
+//! The format follows `rdb.c` and `rdb.h` of Redis 7.4 and 8.6 and of Valkey 9.0, confirmed with files from the servers that the tests run.
 #![forbid(unsafe_code)]
 
 mod lexer;

@@ -1,20 +1,20 @@
-//! Listpacks, the packed encoding of Redis 7.0 and later; and what an element of any packed encoding is.
+//! Reads listpacks, the packed encoding of Redis 7.0 and later. Also defines the element type of all packed encodings.
 //!
-//! | bytes | |
+//! | bytes | field |
 //! |---|---|
-//! | 4 | length of all, little endian |
-//! | 2 | elements, 65,535 when they are that many or more |
-//! | … | elements: encoding, data, length of both backwards |
+//! | 4 | total length, little endian |
+//! | 2 | number of elements, or 65,535 if there are that many or more |
+//! | … | elements: encoding, data, and the length of both, stored backwards |
 //! | 1 | 0xff |
 //!
-//! Everything that is said twice is compared: lengths forwards and backwards, and counts. A server that loads one looks at its length and
-//! its last byte alone, so the rest is only odd ([`Fault::Odd`]).
+//! The reader cross-checks all redundant fields: the forward and backward lengths, and the count. A server checks only the total length and
+//! the last byte when it loads a listpack, so any other mismatch is only [`Fault::Odd`].
 
 use crate::digest::Sip;
 use crate::error::Fault;
 use crate::number::{Decimal, score};
 
-/// An element.
+/// An element of a packed encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Item<'a> {
     Bytes(&'a [u8]),
@@ -22,7 +22,7 @@ pub(crate) enum Item<'a> {
 }
 
 impl Item<'_> {
-    /// Writes the string that it stands for.
+    /// Hashes the element as a string.
     pub(crate) fn write_to(self, sip: &mut Sip) {
         match self {
             Item::Bytes(bytes) => sip.str(bytes),
@@ -30,7 +30,7 @@ impl Item<'_> {
         }
     }
 
-    /// The number that it stands for, where only numbers stand.
+    /// Returns the element as an integer, for fields that must be integers.
     pub(crate) fn number(self) -> Option<i64> {
         match self {
             Item::Number(n) => Some(n),
@@ -38,7 +38,7 @@ impl Item<'_> {
         }
     }
 
-    /// The score that it stands for.
+    /// Returns the element as a sorted set's score.
     #[expect(clippy::cast_precision_loss, reason = "as servers do")]
     pub(crate) fn score(self) -> Option<f64> {
         match self {
@@ -62,21 +62,21 @@ pub(crate) fn take_slice<'a>(bytes: &mut &'a [u8], n: usize) -> Option<&'a [u8]>
     Some(front)
 }
 
-/// 24 bits with a sign, little endian.
+/// Decodes a signed 24-bit integer in little endian.
 pub(crate) fn int24([a, b, c]: [u8; 3]) -> i64 {
     i64::from(i32::from_le_bytes([0, a, b, c]) >> 8)
 }
 
-/// The elements of a listpack.
+/// An iterator over the elements of a listpack.
 pub(crate) struct Listpack<'a> {
     rest: &'a [u8],
-    /// Elements that are still to come, if it says how many.
+    /// The number of remaining elements, if the header gives a count.
     left: Option<u16>,
     ended: bool,
 }
 
 impl<'a> Listpack<'a> {
-    /// A listpack of `bytes`.
+    /// Checks the header and the end of the listpack in `bytes`.
     pub(crate) fn open(bytes: &'a [u8]) -> Result<Self, Fault> {
         let mut rest = bytes;
         let head = take::<4>(&mut rest).zip(take::<2>(&mut rest));
@@ -122,7 +122,7 @@ impl<'a> Listpack<'a> {
     }
 }
 
-/// An element without its length backwards; `None` when it is cut off.
+/// Reads an element up to its backward length. Returns `None` if it is truncated.
 fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
     let Some(&[first]) = take::<1>(rest) else {
         return Ok(None);
@@ -151,7 +151,7 @@ fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
     })
 }
 
-/// Takes the length of an element of `bytes`, as it is read from behind; whether it is that.
+/// Consumes an element's backward length, and returns whether it equals `bytes`.
 fn back_length(bytes: usize, rest: &mut &[u8]) -> bool {
     let size = match bytes {
         0..=127 => 1,
@@ -177,7 +177,7 @@ impl<'a> Iterator for Listpack<'a> {
     }
 }
 
-/// Listpacks as a server writes them, for tests.
+/// Encodes a listpack as a server does, for tests.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn write(items: &[Item<'_>]) -> Vec<u8> {
     let mut body = Vec::new();

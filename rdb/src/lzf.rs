@@ -1,15 +1,17 @@
-//! LZF, as servers compress strings of more than 20 bytes (`rdbcompression yes`), unpacked as it streams by.
+//! Decompresses LZF as a stream. Servers use it for strings of more than 20 bytes (`rdbcompression yes`).
 //!
-//! A byte below 32 announces that many literals and one more; any other a copy of what was unpacked up to
-//! 8 KiB before: three bits of length (seven: the next byte is added) plus two, and thirteen of distance
-//! minus one. Holds that window and what one call unpacks, in portions.
+//! A control byte N below 32 is followed by N + 1 literal bytes. Any other control byte starts a copy of output from up to 8 KiB earlier. A
+//! copy has three bits of length, to which two is added; if the bits are seven, the next byte is added too. Thirteen bits then give the
+//! distance minus one.
+//!
+//! The decoder buffers only that window and one portion of output.
 
 use crate::error::Fault;
 use crate::lexer::Sink;
 
-/// Bytes that a copy reaches back at most.
+/// The maximum distance of a copy.
 const WINDOW_BYTES: usize = 1 << 13;
-/// Unpacked bytes at which they are handed on.
+/// The amount of output at which it is passed to the sink.
 const PORTION_BYTES: usize = 8 * WINDOW_BYTES;
 
 enum State {
@@ -19,18 +21,18 @@ enum State {
     Distance { bytes: usize, high: usize },
 }
 
-/// A string that is being unpacked.
+/// The state of one string's decompression.
 pub(crate) struct Lzf {
     packed_left: u64,
     plain_left: u64,
     state: State,
-    /// The window, and behind `handed` what was unpacked since.
+    /// The window, followed from `handed` on by the output that the sink has not yet received.
     plain: Vec<u8>,
     handed: usize,
 }
 
 impl Lzf {
-    /// A string of `plain` bytes in `packed`.
+    /// Starts a string of `packed` compressed bytes that expands to `plain` bytes.
     pub(crate) fn new(packed: u64, plain: u64) -> Lzf {
         Lzf {
             packed_left: packed,
@@ -41,12 +43,12 @@ impl Lzf {
         }
     }
 
-    /// Packed bytes that are still to come.
+    /// Returns the number of compressed bytes that are still expected.
     pub(crate) fn packed_left(&self) -> u64 {
         self.packed_left
     }
 
-    /// Unpacks the next bytes, at most [`packed_left`](Self::packed_left).
+    /// Decompresses the next bytes, at most [`packed_left`](Self::packed_left).
     pub(crate) fn unpack(&mut self, mut packed: &[u8], sink: &mut impl Sink) -> Result<(), Fault> {
         self.packed_left -= packed.len() as u64;
         while let Some((&byte, rest)) = packed.split_first() {
@@ -106,7 +108,7 @@ impl Lzf {
         self.claim(bytes)?;
         let begin = self.plain.len().checked_sub(distance);
         let begin = begin.ok_or(Fault::Broken("a compressed string refers to before its begin"))?;
-        // A copy may reach into itself: then what lies between repeats.
+        // A copy may overlap its own output, which then repeats.
         let mut left = bytes;
         while left > 0 {
             let portion = left.min(self.plain.len() - begin);
@@ -116,7 +118,7 @@ impl Lzf {
         Ok(())
     }
 
-    /// Hands on what was unpacked, if that is more than `bytes`, and forgets what is out of reach.
+    /// Passes the pending output to `sink` if it exceeds `bytes`, and discards output that has left the window.
     fn hand_on(&mut self, bytes: usize, sink: &mut impl Sink) {
         if self.plain.len() - self.handed > bytes {
             sink.piece(&self.plain[self.handed..]);
@@ -141,7 +143,7 @@ mod tests {
         lzf.end().map(|()| out)
     }
 
-    /// The same, written as simply as can be.
+    /// A simple reference decoder.
     fn simple(packed: &[u8]) -> Option<Vec<u8>> {
         let (mut at, mut out) = (0, Vec::new());
         while at < packed.len() {
@@ -185,7 +187,7 @@ mod tests {
         for i in 0..10_000u32 {
             packed.extend_from_slice(&[0xe0 | (i % 2) as u8, 0xff, 0x1f]);
         }
-        // Distances above what there is are broken; so the first copies are near.
+        // A copy can't reach before the start, so the first copies use short distances.
         for i in 0..4 {
             packed[33 + 3 * i] = 0xe0;
         }

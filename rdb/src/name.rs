@@ -1,27 +1,27 @@
-//! How messages name a key.
+//! Formats a key's name for messages.
 
 use redoubt_types::Db;
 use std::fmt;
 
-/// Bytes of a key's name that are shown at most.
+/// The maximum number of bytes shown of a key's name.
 const SHOWN_BYTES_MAX: usize = 100;
 
-/// A key's name for people: quoted, short, with its database.
+/// A key's name for display: quoted, shortened, and with its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyName {
     db: Db,
     shown: String,
-    /// Bytes of all of it, if not all is shown.
+    /// The name's full length, if it is shortened.
     cut: Option<u64>,
 }
 
 impl KeyName {
-    /// The key `name` of `db`.
+    /// Creates the display name of the key `name` in `db`.
     pub fn new(db: Db, name: &[u8]) -> Self {
         Self::cut(db, &name[..name.len().min(SHOWN_BYTES_MAX)], name.len() as u64)
     }
 
-    /// A key of which only the `front` is known, and how long its name is.
+    /// Creates a display name from the `front` of a name that has `bytes` bytes in total.
     pub(crate) fn cut(db: Db, front: &[u8], bytes: u64) -> Self {
         let mut shown = String::new();
         for chunk in front.utf8_chunks() {

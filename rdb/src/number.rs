@@ -1,13 +1,12 @@
-//! Numbers as text.
+//! Converts between numbers and text.
 
-/// A number's decimal text, as servers keep it for strings that are numbers.
+/// An integer's decimal text, which is the string that an integer encoding represents.
 pub(crate) struct Decimal {
     digits: [u8; 20],
     begin: usize,
 }
 
 impl Decimal {
-    /// The text of `n`.
     pub(crate) fn new(n: i64) -> Decimal {
         let (mut digits, mut begin, mut rest) = ([0; 20], 20, n.unsigned_abs());
         loop {
@@ -25,13 +24,12 @@ impl Decimal {
         Decimal { digits, begin }
     }
 
-    /// The text.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.digits[self.begin..]
     }
 }
 
-/// A sorted set's score from its text, as C's `strtod` has it.
+/// Parses a sorted set's score as C's `strtod` does.
 pub(crate) fn score(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse().ok().filter(|score: &f64| !score.is_nan())

@@ -1,7 +1,7 @@
-//! The whole file: magic, opcodes, keys, end and checksum.
+//! Reads the whole file: magic, opcodes, keys, end marker and checksum.
 //!
-//! Decides whether an RDB is one; promises the same outcome for any cutting, and that an error stays. Knows no
-//! encoding of any value.
+//! It decides whether an RDB is valid. The result is the same however the input is split, and an error is permanent. It knows no value's
+//! encoding.
 
 use crate::digest::{Digest, Sip};
 use crate::error::{Fault, RdbError};
@@ -14,7 +14,7 @@ use crc_fast::CrcAlgorithm;
 use redoubt_types::{Db, Offset, ReplId};
 use std::collections::BTreeMap;
 
-/// What the sum of digests has beside keys: the first byte of each.
+/// The first hashed byte of each kind of item in the sum of digests.
 mod tag {
     pub(super) const KEY: u8 = b'K';
     pub(super) const FUNCTION: u8 = b'F';
@@ -23,7 +23,7 @@ mod tag {
 
 /// `RDB_OPCODE_*` of `rdb.h`.
 mod opcode {
-    /// What modules keep of the key that follows (Redis 8.6).
+    /// Module metadata of the next key (Redis 8.6).
     pub(super) const KEY_META: u8 = 243;
     pub(super) const SLOT_INFO: u8 = 244;
     pub(super) const FUNCTION2: u8 = 245;
@@ -36,14 +36,14 @@ mod opcode {
     pub(super) const EXPIRETIME: u8 = 253;
     pub(super) const SELECTDB: u8 = 254;
     pub(super) const EOF: u8 = 255;
-    /// Opcodes are from here on; all below are types. Redis has 243 and above, Valkey 9 one more.
+    /// Bytes from this value on are opcodes, and lower ones are types. Redis uses 243 and above, and Valkey 9 also uses 242.
     pub(super) const LEAST: u8 = 242;
 }
 
 /// From this version on a file ends with a checksum.
 const CHECKSUM_SINCE: u32 = 5;
 
-/// The newest version of the format that is read.
+/// Returns the newest supported version of the format.
 pub fn newest(magic: Magic) -> u32 {
     match magic {
         Magic::Redis => 14,
@@ -51,14 +51,14 @@ pub fn newest(magic: Magic) -> u32 {
     }
 }
 
-/// Valkey's own versions begin here; it leaves all below to Redis.
+/// Valkey's own versions begin here. Lower versions belong to Redis.
 const VALKEY_SINCE: u32 = 80;
 
-/// Whether the RDBs of a server can be read that answered `FUNCTION DUMP` with `dump`: the version that it writes stands in front of the
-/// last eight bytes, also where there is no function.
+/// Checks that a server's RDB version is supported, given its reply `dump` to `FUNCTION DUMP`. The version precedes the last eight bytes,
+/// even if the server has no functions.
 ///
 /// # Errors
-/// [`RdbError::UnknownVersion`], or that this is no dump.
+/// [`RdbError::UnknownVersion`], or when the reply is not a dump.
 pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
     let version = dump.len().checked_sub(10).and_then(|at| dump[at..].first_chunk());
     let Some(version) = version.copied().map(u16::from_le_bytes).map(u32::from) else {
@@ -76,7 +76,7 @@ pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
     }
 }
 
-/// Versions of the format that are known: what servers load, up to what those write that the tests run.
+/// Whether a version is supported: from the oldest that servers load, to the newest that the tested servers write.
 fn known(magic: Magic, version: u32) -> bool {
     let oldest = match magic {
         Magic::Redis => 1,
@@ -91,16 +91,16 @@ enum Stage {
     AuxName,
     AuxValue,
     SelectDb,
-    /// Numbers that mean nothing to us.
+    /// Skipping this many irrelevant numbers.
     Skip(u8),
     Freq,
     ExpireMs,
     ExpireSeconds,
     Function(Sip),
     ModuleAux(ModuleData),
-    /// How many modules keep something of the key.
+    /// Reading the number of the key's module metadata entries.
     KeyMetaCount,
-    /// Which one it is; so many are left.
+    /// Reading an entry's class, with this many entries left.
     KeyMetaClass(u64),
     KeyMeta(u64, ModuleData),
     KeyName,
@@ -109,24 +109,24 @@ enum Stage {
     End,
 }
 
-/// Reads an RDB that is pushed in pieces, in memory that is bounded by one element.
+/// Reads an RDB that is pushed in pieces. Its memory is bounded by one element.
 ///
-/// After an error every further call returns that error.
+/// After an error, every further call returns that error.
 pub struct RdbReader {
     stage: Stage,
     lexer: Lexer,
     summary: Summary,
     crc: crc_fast::Digest,
     db: Db,
-    /// The type of the key whose name is read.
+    /// The type of the current key.
     type_byte: u8,
     key: Vec<u8>,
     expires_at_ms: Option<i64>,
-    /// What modules keep of the key, and its length as it stands in the file.
+    /// The digest of the key's module metadata, and its length in the file.
     key_meta: Option<Digest>,
     key_meta_bytes: usize,
     aux: Vec<u8>,
-    /// A value as it stands in the file, as far as it was read, if it is to be handed on.
+    /// The raw bytes of the current value so far, if the caller wants items.
     held: Vec<u8>,
     failed: Option<RdbError>,
 }
@@ -138,7 +138,7 @@ impl Default for RdbReader {
 }
 
 impl RdbReader {
-    /// A reader before the first byte.
+    /// Creates a reader at the start of a file.
     pub fn new() -> Self {
         RdbReader {
             stage: Stage::Magic,
@@ -174,30 +174,30 @@ impl RdbReader {
         }
     }
 
-    /// Takes all of `bytes`.
+    /// Consumes all of `bytes`.
     ///
     /// # Errors
-    /// When the file is broken, of an unknown version, or has ended before. [`is_finished`](Self::is_finished)
-    /// tells when no more may come.
+    /// When the file is broken, has an unknown version, or ends before `bytes` does. [`is_finished`](Self::is_finished) reports whether the
+    /// file has ended.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), RdbError> {
         self.feed_with(bytes, |_| {})
     }
 
-    /// The same, and shows each key that has gone by: two files can be compared by what is seen of them, such as
-    /// sums in buckets, without holding either.
+    /// Consumes all of `bytes`, and calls `seen` for each key. A caller can then compare two files without storing either, for example by
+    /// sums in buckets.
     ///
     /// # Errors
-    /// As [`feed`](Self::feed).
+    /// In the same cases as [`feed`](Self::feed).
     pub fn feed_with(&mut self, bytes: &[u8], seen: impl FnMut(&KeySeen<'_>)) -> Result<(), RdbError> {
         let taken = self.take(bytes, &mut Keys(seen))?;
         self.nothing_behind(taken, bytes)
     }
 
-    /// The same, and shows everything that the file holds in a form that another server can be given. Each value is held whole for
-    /// that, so all of a file is to be fed in this way. What is shown is good only if the file turns out to be whole.
+    /// Consumes all of `bytes`, and calls `each` for every item, in a form that can be written to another server. This buffers each value
+    /// whole, so use it for the entire file. The items are valid only if the file turns out to be complete.
     ///
     /// # Errors
-    /// As [`feed`](Self::feed).
+    /// In the same cases as [`feed`](Self::feed).
     pub fn feed_items(&mut self, bytes: &[u8], each: impl FnMut(Item<'_>)) -> Result<(), RdbError> {
         let mut items = Items {
             held: std::mem::take(&mut self.held),
@@ -219,19 +219,19 @@ impl RdbReader {
         Ok(())
     }
 
-    /// Takes what of `bytes` belongs to the file, all of them unless it ends among them, and returns how many: for a file that
-    /// something else follows on a connection.
+    /// Consumes `bytes` up to the end of the file, and returns how many it consumed. Use it when other data follows the file on a
+    /// connection.
     ///
     /// # Errors
-    /// As [`feed`](Self::feed), but for bytes behind the end.
+    /// In the same cases as [`feed`](Self::feed), except for bytes after the end.
     pub fn feed_until_end(&mut self, bytes: &[u8]) -> Result<usize, RdbError> {
         self.feed_until_end_with(bytes, |_| {})
     }
 
-    /// The same, and shows each key that has gone by.
+    /// Consumes `bytes` up to the end of the file, and calls `seen` for each key.
     ///
     /// # Errors
-    /// As [`feed_until_end`](Self::feed_until_end).
+    /// In the same cases as [`feed_until_end`](Self::feed_until_end).
     pub fn feed_until_end_with(
         &mut self,
         bytes: &[u8],
@@ -255,7 +255,7 @@ impl RdbReader {
         ended.map(|()| input.taken())
     }
 
-    /// What is wrong, with the key whose value was read.
+    /// Adds the position to a fault, and the key if a value was being read.
     fn error(&self, fault: Fault) -> RdbError {
         let error = fault.at(self.summary.bytes, self.summary.version);
         match self.stage {
@@ -267,15 +267,15 @@ impl RdbReader {
         }
     }
 
-    /// Whether the last byte was taken.
+    /// Whether the file's last byte was consumed.
     pub fn is_finished(&self) -> bool {
         matches!(self.stage, Stage::End) && self.failed.is_none()
     }
 
-    /// What the file says, after its last byte.
+    /// Returns the summary of the complete file.
     ///
     /// # Errors
-    /// When it has not ended, or as [`feed`](Self::feed) had it.
+    /// When the file has not ended, or [`feed`](Self::feed) has failed.
     pub fn finish(self) -> Result<Summary, RdbError> {
         match (self.failed, self.stage) {
             (Some(error), _) => Err(error),
@@ -286,7 +286,7 @@ impl RdbReader {
         }
     }
 
-    /// Takes all up to the end of the file.
+    /// Consumes input until it or the file ends.
     fn advance(&mut self, input: &mut Input<'_>, watch: &mut dyn Watch) -> Result<(), Stop> {
         let begin = input.rest();
         let before = input.taken();
@@ -294,7 +294,7 @@ impl RdbReader {
         while matches!(result, Ok(true)) && !matches!(self.stage, Stage::Crc | Stage::End) {
             result = self.step(input, watch);
         }
-        // The checksum is of everything before it.
+        // The checksum covers all bytes before it.
         self.crc.update(&begin[..input.taken() - before]);
         result?;
         if let Stage::Crc = self.stage
@@ -310,7 +310,7 @@ impl RdbReader {
         Ok(())
     }
 
-    /// Reads one primitive, or as much of a value as there is. `false` when it was cut.
+    /// Reads one primitive, or the available part of a value. Returns `false` if it needs more input.
     fn step(&mut self, input: &mut Input<'_>, watch: &mut dyn Watch) -> Result<bool, Stop> {
         match &mut self.stage {
             Stage::Magic => {
@@ -330,7 +330,7 @@ impl RdbReader {
                     return Ok(false);
                 };
                 self.aux.clear();
-                // No name that means something is longer.
+                // No known name is longer.
                 self.aux.extend_from_slice(&name[..name.len().min(64)]);
                 self.stage = Stage::AuxValue;
             }
@@ -466,7 +466,7 @@ impl RdbReader {
         Ok(())
     }
 
-    /// What follows an opcode or a type.
+    /// Returns the stage that follows an opcode or a type.
     fn begin(&mut self, byte: u8, watch: &mut dyn Watch) -> Result<Stage, Fault> {
         let of_key = matches!(
             byte,
@@ -499,7 +499,7 @@ impl RdbReader {
             opcode::EOF => Stage::Crc,
             opcode if opcode >= opcode::LEAST => return Err(Fault::UnknownOpcode(opcode)),
             type_byte => {
-                // Unknown ones are refused before their name is read.
+                // Refuse an unknown type before its key's name is read.
                 Value::new(type_byte, self.summary.magic, self.summary.version)?;
                 self.type_byte = type_byte;
                 Stage::KeyName
@@ -507,7 +507,7 @@ impl RdbReader {
         })
     }
 
-    /// Reads on in what modules keep of a key. `false` when it was cut.
+    /// Continues to read a key's module metadata. Returns `false` if it needs more input.
     fn key_meta(&mut self, input: &mut Input<'_>) -> Result<bool, Fault> {
         let left = match &mut self.stage {
             Stage::KeyMetaCount => self.lexer.length(input)?,
@@ -520,7 +520,7 @@ impl RdbReader {
                 return Ok(true);
             }
             Stage::KeyMeta(left, data) => data.advance(&mut self.lexer, input)?.map(|found| {
-                // In which order they stand is that of when the modules were loaded.
+                // The order depends on when the modules were loaded, so it must not affect the digest.
                 self.key_meta = self.key_meta.map(|all| all.and(found.written));
                 *left - 1
             }),
@@ -536,7 +536,7 @@ impl RdbReader {
         Ok(true)
     }
 
-    /// Forgets what was said of the last key. Its expiry, and what modules keep of it.
+    /// Takes the last key's expiry and module metadata, and resets them for the next key.
     fn begin_key(&mut self) -> (Option<i64>, Option<Digest>, usize) {
         let metadata_bytes = std::mem::take(&mut self.key_meta_bytes);
         (self.expires_at_ms.take(), self.key_meta.take(), metadata_bytes)
@@ -596,7 +596,7 @@ impl RdbReader {
     }
 }
 
-/// Why reading ends.
+/// The reason that reading failed.
 enum Stop {
     Fault(Fault),
     Error(RdbError),
@@ -632,7 +632,7 @@ fn take_aux(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<(), Faul
             ));
         }
         b"ctime" => summary.created_s = number(),
-        // Servers skip those that they do not know.
+        // Servers also skip unknown fields.
         _ => {}
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `redoubt tail`: the journal's commands, one a line.
+//! `redoubt tail`: prints the journal's commands, one per line.
 
 mod printer;
 
@@ -11,24 +11,24 @@ use redoubt_types::{LineageStep, Offset, WallTime};
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// How long the journal may take to say where it stands.
+/// The time limit for the journal to report its position.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(10);
 
-/// What is printed.
+/// The part of the journal to print.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Span {
-    /// From this offset on.
+    /// Start at this offset.
     pub(crate) from: Option<Offset>,
-    /// From the first entry on that was captured at this time or later.
+    /// Start at the first entry that was captured at or after this time.
     pub(crate) since: Option<WallTime>,
-    /// Up to the first entry that was captured later than this.
+    /// Stop before the first entry that was captured after this time.
     pub(crate) until: Option<WallTime>,
 }
 
-/// Prints a span of the journal: from its beginning if nothing is said, or with `follow` from its tail.
+/// Prints a span of the journal. It starts by default at the journal's beginning, or with `follow` at its tail.
 ///
 /// # Errors
-/// When no quorum confirms where the journal stands, its beginning is not in it, or it can't be read.
+/// When no quorum confirms the tail, the span starts outside the journal, or the journal can't be read.
 pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Output) -> Result<(), Failure> {
     if let (Some(since), Some(until)) = (span.since, span.until)
         && until < since
@@ -85,7 +85,7 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
         since = None;
         match print(&lines) {
             Ok(()) => {}
-            // Whoever read this has enough (`| head`).
+            // The reader has closed the pipe, as in `| head`.
             Err(e) if e.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             Err(e) => return Err(Failure::io("write to stdout", &e)),
         }
@@ -95,7 +95,7 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
     }
 }
 
-/// Where to look for what was captured at `since` from: a base tells that nothing before it was.
+/// Returns the offset from which to search for `since`: that of the last base captured before that time, or else `beginning`.
 async fn before(client: &Client, since: WallTime, beginning: Offset) -> Result<Offset, Failure> {
     let bases = client.bases().await;
     let (bases, _) = bases.map_err(|e| Failure::unanswered("no node says which bases it holds", &e))?;
@@ -105,8 +105,8 @@ async fn before(client: &Client, since: WallTime, beginning: Offset) -> Result<O
     Ok(bases.map(|base| base.at()).max().unwrap_or(beginning))
 }
 
-/// Where to begin reading, so that the entry in which `from` lies comes whole: only whole entries tell where
-/// their commands begin. No entry is larger than this step back.
+/// Returns the offset from which to read so that the entry that contains `from` arrives whole. Only a whole entry shows where its commands
+/// begin. The step back is the maximum size of an entry.
 fn read_from(from: Offset, beginning: Offset) -> Offset {
     let step = ENTRY_PAYLOAD_BYTES_ACCEPTED as u64;
     beginning.max(Offset::new(from.get().saturating_sub(step)))

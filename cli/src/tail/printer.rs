@@ -1,7 +1,7 @@
-//! From the journal's entries to lines: one command each, with the txid of its group, its offset and its time.
+//! Turns the journal's entries into lines. Each line has one command, with its transaction's txid, its offset and its time.
 //!
-//! Pure: entries in, text out. Joins the fragments of a large group, but holds no more than [`JOIN_BYTES_MAX`] of a
-//! command that is not complete; a larger one is printed cut off, and what follows it in its group is not shown.
+//! This module is pure. It joins the fragments of a large transaction, but buffers at most [`JOIN_BYTES_MAX`] of an incomplete command. It
+//! prints a larger command truncated, and skips the rest of that transaction.
 
 use crate::output::Output;
 use crate::quote::quote;
@@ -14,14 +14,14 @@ use redoubt_resp::stream::{Command, StreamError, commands};
 use redoubt_types::{Epoch, Offset, Txid, WallTime};
 use serde::Serialize;
 
-/// Bytes of an incomplete command that are held at most.
+/// The maximum number of buffered bytes of an incomplete command.
 const JOIN_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of each argument that are shown of a command that is cut off.
+/// The number of bytes shown of each argument of a truncated command.
 const CUT_ARGUMENT_BYTES: usize = 64;
-/// Arguments that are shown of a command that is cut off.
+/// The number of arguments shown of a truncated command.
 const CUT_ARGUMENTS: usize = 16;
 
-/// The journal holds what can't be a replication stream.
+/// The journal contains bytes that are not a replication stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("at offset {at} the journal holds what is no replication stream: {why}")]
 pub(crate) struct Malformed {
@@ -29,36 +29,36 @@ pub(crate) struct Malformed {
     why: StreamError,
 }
 
-/// What is done with the next bytes.
+/// How the printer treats the next bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Skipped until an entry begins a group: no command's beginning is known.
+    /// Skip them until an entry begins a transaction, because no command boundary is known.
     Unaligned,
-    /// Printed.
+    /// Print them.
     Aligned,
-    /// Skipped until the group that was cut off has ended.
+    /// Skip them until the truncated transaction ends.
     CutOff,
 }
 
-/// A command, as programs read it.
+/// A command in the JSON output.
 #[derive(Debug, Serialize)]
 struct Shown<'a> {
-    /// Of its transaction.
+    /// The txid of its transaction.
     txid: u64,
     offset: u64,
     /// When it was captured, in UTC.
     time: String,
-    /// The writer's.
+    /// The writer's epoch.
     epoch: u64,
     /// The database that was selected.
     db: u32,
-    /// Its name, and what follows it.
+    /// Its name and arguments.
     args: Vec<Arg<'a>>,
-    /// It was too large to be shown whole: only the first arguments are here, and the beginning of each.
+    /// Whether it was too large to show whole. `args` then has only the beginnings of the first arguments.
     cut_off: bool,
 }
 
-/// A string where the bytes are one.
+/// An argument: a string if it is valid UTF-8, and base64 otherwise.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum Arg<'a> {
@@ -77,17 +77,17 @@ impl<'a> Arg<'a> {
     }
 }
 
-/// See the module's head.
+/// Formats the commands of consecutive entries.
 #[derive(Debug)]
 pub(crate) struct Printer {
     output: Output,
     /// Commands before this offset are not printed.
     from: Offset,
     state: State,
-    /// The beginning of a command whose end has not come.
+    /// The buffered beginning of an incomplete command.
     joined: BytesMut,
     joined_at: Offset,
-    /// Of the group that the next command belongs to.
+    /// The txid of the next command's transaction.
     txid: Txid,
     db: u32,
     in_multi: bool,
@@ -114,18 +114,18 @@ impl Printer {
         }
     }
 
-    /// Something that the user should know besides the lines.
+    /// Takes the pending message for the user, if there is one.
     pub(crate) fn take_note(&mut self) -> Option<String> {
         self.note.take()
     }
 
-    /// The lines of the commands that end in `entry`.
+    /// Returns the lines for the commands that end in `entry`.
     ///
     /// # Errors
-    /// When the bytes are no replication stream.
+    /// When the bytes are not a replication stream.
     pub(crate) fn entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
         if self.state == State::CutOff {
-            // Only its last fragment ends a group, and that one holds nothing else.
+            // Only the last fragment ends a transaction, and that fragment holds nothing else.
             if entry.groups > 0 {
                 self.state = State::Unaligned;
             }
@@ -212,7 +212,7 @@ impl Printer {
         }
     }
 
-    /// Takes note of a command's part in its group, and of the database that it selects.
+    /// Tracks the transaction boundaries and the selected database across a command.
     fn pass(&mut self, command: &Command<'_>) {
         if command.is("SELECT")
             && let Some(db) = command
@@ -263,10 +263,10 @@ fn write_head(txid: Txid, at: Offset, captured: WallTime, out: &mut String) {
     out.push_str(&format!("{txid} {at} {}", wall::shown(captured)));
 }
 
-/// The arguments of an incomplete command as far as they are there, each cut to what is legible, with its length.
+/// Returns the available arguments of an incomplete command. Each is shortened for display, and paired with its full length.
 fn beginning(mut bytes: &[u8]) -> Vec<(&[u8], usize)> {
     let mut args = Vec::new();
-    // Past the number of arguments.
+    // Skip the number of arguments.
     if take_header(&mut bytes).is_none() {
         return args;
     }
@@ -280,7 +280,7 @@ fn beginning(mut bytes: &[u8]) -> Vec<(&[u8], usize)> {
     args
 }
 
-/// The number in a `*N` or `$N` line, and `bytes` past it.
+/// Parses the number in a `*N` or `$N` line, and advances `bytes` past the line.
 fn take_header(bytes: &mut &[u8]) -> Option<usize> {
     let end = bytes.windows(2).take(32).position(|w| w == b"\r\n")?;
     let number = std::str::from_utf8(bytes.get(1..end)?).ok()?.parse().ok()?;

@@ -1,4 +1,4 @@
-//! `redoubt verify --endpoints`: whether all nodes of a running cluster hold the same journal, whole.
+//! `redoubt verify --endpoints`: checks that all nodes of a running cluster hold the same, undamaged journal.
 
 use super::{advance, bar, json};
 use crate::failure::{Failure, why};
@@ -10,17 +10,17 @@ use redoubt_types::{Chain, Offset};
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long a quorum may take to say where the journal ends.
+/// The time limit for a quorum to confirm the tail.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
 
-/// What is printed. Offsets and sizes are bytes.
+/// The command's output. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
 struct View {
     /// Absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     whole: bool,
-    /// The tail that a quorum confirmed, and its chain: what every node's disk has to come to.
+    /// The tail that a quorum confirmed, and its chain. Every node's disk must match them.
     offset: u64,
     chain: String,
     nodes: Vec<Node>,
@@ -30,20 +30,20 @@ struct View {
 struct Node {
     endpoint: String,
     whole: bool,
-    /// Bytes that it read.
+    /// The number of bytes that it read.
     bytes: u64,
-    /// As counted from its disk; null when it can't be read up to there.
+    /// The chain computed from its disk, or null if the disk can't be read up to the tail.
     chain: Option<String>,
-    /// What is damaged, a sentence each.
+    /// A sentence for each damaged part.
     damage: Vec<String>,
-    /// What could not be checked, a sentence each.
+    /// A sentence for each part that could not be checked.
     unchecked: Vec<String>,
 }
 
-/// Has all nodes of the cluster checked.
+/// Asks every node of the cluster to check its data.
 ///
 /// # Errors
-/// Damage, or that not all could be checked.
+/// When a node finds damage, or can't check everything.
 pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -> Result<(), Failure> {
     let confirmed = client.describe(CONFIRM_WITHIN).await;
     let unconfirmed =

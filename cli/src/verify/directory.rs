@@ -1,4 +1,4 @@
-//! `redoubt verify PATH`: whether one node's data directory is whole.
+//! `redoubt verify PATH`: checks one node's data directory for damage.
 
 use super::{advance, as_named_copy, bar, json};
 use crate::failure::Failure;
@@ -10,28 +10,28 @@ use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// What is printed. Offsets and sizes are bytes.
+/// The command's output. Offsets and sizes are in bytes.
 #[derive(Debug, Default, Serialize)]
 struct View {
     /// Absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
-    /// It includes the named journals.
+    /// Whether there is no damage, including in the named journals.
     whole: bool,
     name: Option<String>,
     node: Option<String>,
     cluster: Option<String>,
     bytes: u64,
-    /// Behind the log's last record, and behind the last that is known here to be committed.
+    /// The index after the log's last record, and the index after the last record that this node knows to be committed.
     log_end: u64,
     committed_end: u64,
-    /// Where the committed journal ends; null when it can't all be read.
+    /// The end of the committed journal, or null if a part of it can't be read.
     tail: Option<u64>,
     chain: Option<String>,
     txid: Option<u64>,
-    /// What is damaged, a sentence each.
+    /// A sentence for each damaged part.
     damage: Vec<String>,
-    /// Why a named journal could not be checked.
+    /// The reason that a named journal could not be checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     unchecked: Option<String>,
     /// The named journals.
@@ -58,10 +58,10 @@ impl View {
     }
 }
 
-/// Checks the directory at `path`: a node's with all its journals, or that of one named journal.
+/// Checks the directory at `path`. It is either a node's directory with all its journals, or the directory of one named journal.
 ///
 /// # Errors
-/// Damage, or that it could not be checked.
+/// When the directory is damaged or can't be checked.
 pub(crate) fn run(env: &Env, path: &Path, output: Output) -> Result<(), Failure> {
     let copies = |dir: &Path| NamedCopy::all_in(env, dir).map_err(|e| Failure::unchecked(unchecked(dir, &e)));
     let show = |path: &Path, view: View| {
@@ -109,7 +109,7 @@ fn check_copy(copy: &NamedCopy) -> View {
     }
 }
 
-/// Checks one journal, or says why it can't.
+/// Checks one journal. The error says why it can't be checked.
 fn check(env: &Env, path: &Path) -> Result<View, String> {
     let bar = bar("reading");
     let progress = |at: Progress| {

@@ -1,4 +1,4 @@
-//! `redoubt verify`: whether what journal nodes hold is whole.
+//! `redoubt verify`: checks the data of journal nodes for damage.
 
 pub(crate) mod cluster;
 pub(crate) mod directory;
@@ -11,10 +11,10 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How often a bar moves on its own: a sign of life while a disk is slow.
+/// The interval at which a progress bar redraws, to show activity while a disk is slow.
 const TICK: Duration = Duration::from_millis(200);
 
-/// If `path` is a named journal's copy within a node's data directory: the canonical paths of that directory and of the copy.
+/// If `path` is a named journal's copy within a node's data directory, returns the canonical paths of that directory and of the copy.
 pub(crate) fn as_named_copy(path: &Path) -> Option<(PathBuf, PathBuf)> {
     let copy = path.canonicalize().ok()?;
     // An ordinary data directory may have such a path too, but it does not lie within another one.
@@ -22,14 +22,14 @@ pub(crate) fn as_named_copy(path: &Path) -> Option<(PathBuf, PathBuf)> {
     Some((whole.to_owned(), copy))
 }
 
-/// Prints what was found for programs.
+/// Prints a result as JSON.
 pub(crate) fn json(view: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(view);
     output::line(&text.map_err(|e| Failure::unchecked(format!("can't print the result: {e}")))?);
     Ok(())
 }
 
-/// A bar for bytes on stderr, if that is a terminal.
+/// Returns a progress bar for bytes. It draws on stderr if that is a terminal.
 pub(crate) fn bar(name: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = "{prefix} {bar:30} {bytes} of {total_bytes}, {bytes_per_sec} {msg}";
@@ -41,7 +41,7 @@ pub(crate) fn bar(name: &str) -> ProgressBar {
     bar
 }
 
-/// Moves `bar` to `bytes` of `of`, which is an estimate.
+/// Sets `bar` to `bytes` out of the estimated total `of`.
 pub(crate) fn advance(bar: &ProgressBar, bytes: u64, of: u64) {
     bar.set_length(of.max(bytes));
     bar.set_position(bytes);

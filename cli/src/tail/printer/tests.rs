@@ -83,7 +83,7 @@ fn entries_whose_beginning_is_missing_are_skipped_until_a_group_begins() {
     assert!(printer.take_note().is_some());
 }
 
-/// Cuts `bytes` into fragments of one group with txid 5.
+/// Cuts `bytes` into fragments of one transaction with txid 5.
 fn fragments(bytes: &Bytes, size: usize) -> Vec<TailedEntry> {
     let mut entries = Vec::new();
     for start in (0..bytes.len()).step_by(size) {

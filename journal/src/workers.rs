@@ -1,7 +1,7 @@
 //! The threads that do the blocking work of all journals in this process.
 //!
-//! A job never waits for another job: the pool starts a thread whenever all its threads are busy. So a journal that waits for room or
-//! syncs slowly holds up no other journal, and an idle journal has no thread at all.
+//! A job never waits for another job: the pool starts a thread whenever all its threads are busy. So a journal that waits for space or
+//! syncs slowly delays no other journal, and an idle journal has no thread at all.
 //!
 //! [`run`] does one job. A `Duty` is recurring work that never runs twice at once. One timer thread wakes all duties.
 
@@ -21,7 +21,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 use tracing::Span;
 
-/// Runs `job` off the async runtime, in the caller's tracing span. The job starts at once, and goes on if the future is dropped.
+/// Runs `job` off the async runtime, in the caller's tracing span. The job starts at once, and continues if the future is dropped.
 ///
 /// # Errors
 /// When no thread can be started, or the job panics.
@@ -32,7 +32,7 @@ where
 {
     let (answer, answered) = oneshot::channel();
     let span = Span::current();
-    // The caller may have left.
+    // The send fails if the caller has stopped waiting.
     let job = move || span.in_scope(|| drop(answer.send(job())));
     let started = pool::POOL.start(env, Box::new(job));
     async move {

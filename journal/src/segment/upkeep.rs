@@ -1,4 +1,4 @@
-//! Checking, repairing and merging the files of a log.
+//! Checks, repairs and merges the files of a log.
 
 pub(super) mod background;
 pub(super) mod merge;

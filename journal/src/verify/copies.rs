@@ -18,16 +18,16 @@ pub struct NamedCopy {
     pub number: u64,
     /// `DIR/journals/NAME.NUMBER`.
     pub dir: PathBuf,
-    /// The environment to open it with.
+    /// The environment with which to open the copy.
     pub env: Env,
     disk: SharedDisk,
 }
 
 impl NamedCopy {
-    /// The copies in the data directory `dir`, in order of creation. Blocks.
+    /// Returns the copies in the data directory `dir`, in order of creation. Blocks.
     ///
     /// # Errors
-    /// When they can't be listed, or a node runs on them.
+    /// When the copies can't be listed, or a running node uses them.
     pub fn all_in(env: &Env, dir: &Path) -> Result<Vec<NamedCopy>, OpenError> {
         let dir = dir.join(JOURNALS);
         let entries = match env.files().list(&dir) {
@@ -50,7 +50,7 @@ impl NamedCopy {
         Ok(copies)
     }
 
-    /// The node's data directory, if the canonical `path` has the form `DIR/journals/NAME.NUMBER`.
+    /// Returns the node's data directory, if the canonical `path` has the form `DIR/journals/NAME.NUMBER`.
     pub fn data_dir_of(path: &Path) -> Option<&Path> {
         parse_copy_dir(path.file_name()?.to_str()?)?;
         path.parent()

@@ -1,5 +1,5 @@
-//! Checks what a running node holds: every file is read again, and the journal up to an agreed offset once more as a reader
-//! gets it, its chain being counted anew.
+//! Checks the data of a running node. It rereads every file. It then reads the journal up to an agreed offset, as a reader would, and
+//! recomputes its chain.
 
 use crate::raft::Node;
 use crate::tail::{Cursor, TailEvent};
@@ -9,34 +9,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long a node may be behind the offset that was agreed on.
+/// How long the check waits for the node to reach the agreed offset.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
-/// How long a trim may take to name the log's new beginning, and how often a check looks for that.
+/// How long a trim may take to announce the log's new beginning, and how often a check polls for that.
 const TRIM_ENDS_WITHIN: Duration = Duration::from_secs(5);
 const TRIM_LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How often it is said at least how far the check is.
+/// The interval between progress reports.
 const SAY_EVERY: Duration = Duration::from_millis(500);
 
-/// What is told of a check, in this order: `Read` again and again, `Damage` and `Unchecked` as often as there is any, and at
-/// the end `Chain`, unless the journal could not be read to the offset.
+/// A report from a check. `Read` comes repeatedly, and `Damage` and `Unchecked` come once for each finding. `Chain` comes last, unless the
+/// journal could not be read up to the offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// So many bytes were read.
+    /// The progress of the check.
     Read {
-        /// So far.
+        /// The bytes read so far.
         bytes: u64,
-        /// In all, as far as that is known.
+        /// The estimated total.
         of: u64,
     },
-    /// Something is damaged, in a sentence. The node repairs it by itself.
+    /// A sentence that describes damage. The node repairs it automatically.
     Damage(String),
-    /// Something could not be checked, in a sentence.
+    /// A sentence that says what could not be checked.
     Unchecked(String),
-    /// The chain of the journal up to the offset, counted from what is on this node's disk.
+    /// The journal's chain up to the offset, computed from this node's disk.
     Chain(Chain),
 }
 
-/// Checks `node`, up to offset `until` of the journal; `found` is told of it until it is closed.
+/// Checks `node` up to journal offset `until`, and sends reports to `found`. Stops if that channel closes.
 pub async fn live(node: Arc<Node>, until: Offset, found: mpsc::Sender<Found>) {
     let measured = node.clone();
     let log_bytes = workers::run(node.env(), move || measured.log_bytes().unwrap_or_default()).await;
@@ -68,7 +68,7 @@ struct Live {
 }
 
 impl Live {
-    /// Says it. Whoever is gone hears nothing, and the next step ends.
+    /// Sends a report. If the receiver is gone, the report is dropped and the next step ends the check.
     async fn say(&self, found: Found) {
         let _ = self.found.send(found).await;
     }
@@ -112,7 +112,7 @@ impl Live {
         Ok(())
     }
 
-    /// Reads the journal up to `until` as a tail does, and counts its chain.
+    /// Reads the journal up to `until` as a tail does, and computes its chain.
     async fn chain(&mut self, until: Offset) -> Result<Chain, Found> {
         let mut progress = self.node.progress();
         let reached = async { progress.wait_for(|p| p.tail >= until).await.is_ok() };
@@ -122,7 +122,7 @@ impl Live {
                 "the node is at offset {tail} only, not at {until}"
             )));
         }
-        // What is trimmed is a base's to vouch for.
+        // Start at the log's beginning. A base vouches for the trimmed part.
         loop {
             let (from, chain) = self.node.begins_at();
             if from > until {
@@ -137,7 +137,7 @@ impl Live {
         }
     }
 
-    /// Whether a trim explains a failed read. Records go before the node's state names the new beginning, so this waits a while.
+    /// Whether a trim explains a failed read. Records disappear before the node's state shows the new beginning, so this waits a while.
     async fn is_trimmed_beyond(&self, from: Offset) -> bool {
         let env = self.node.env();
         let trimmed = async {

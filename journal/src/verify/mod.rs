@@ -1,8 +1,7 @@
-//! Checks what a node holds: here, a directory that no node runs on, nothing in it being changed; in [`live`], a node that
-//! runs.
+//! Checks a node's data. This module checks a stopped node's directory without changing it, and [`live`] checks a running node.
 //!
-//! Every checksum of every file is looked at, and what is committed is replayed through admission, which checks each
-//! entry's own checksum and the chain over the stream.
+//! The check verifies every checksum of every file. It also replays the committed records through admission, which verifies each entry's
+//! checksum and the stream's chain.
 
 mod copies;
 mod live;
@@ -16,47 +15,47 @@ use redoubt_env::Env;
 use redoubt_types::{ClusterId, NodeId};
 use std::path::Path;
 
-/// Bytes of records that are read at once.
+/// How many bytes of records are read at a time.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
 
-/// What a directory holds.
+/// The result of checking a directory.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The node's label.
+    /// The node's name.
     pub name: String,
-    /// Its incarnation.
+    /// The node's id.
     pub node: NodeId,
-    /// Its cluster, once it is bootstrapped.
+    /// The node's cluster, once it is bootstrapped.
     pub cluster: Option<ClusterId>,
-    /// Bytes of editlogs.
+    /// The size of the editlogs in bytes.
     pub bytes: u64,
-    /// Behind the log's last record.
+    /// The index after the log's last record.
     pub log_end: u64,
-    /// Behind the last record that is known here to be committed.
+    /// The index after the last record that this node knows to be committed.
     pub committed_end: u64,
-    /// Where the journal stands with what is committed; `None` when not all of it can be read.
+    /// The journal's position after the committed records, or `None` if some records can't be read.
     pub position: Option<Position>,
-    /// What is damaged, a sentence each.
+    /// One sentence for each piece of damage.
     pub damage: Vec<String>,
 }
 
-/// How far a check is.
+/// The progress of a check.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// Bytes of files that were read.
+    /// The bytes of files read so far.
     pub bytes: u64,
-    /// All that there are.
+    /// The total bytes of all files.
     pub of: u64,
-    /// Records that were replayed.
+    /// The records replayed so far.
     pub replayed: u64,
 }
 
-/// Checks the directory `dir`. Blocks, and holds it locked meanwhile.
+/// Checks the directory `dir`. Blocks, and locks the directory meanwhile.
 ///
 /// # Errors
-/// When it could not be checked ([`is_damage`] is false for that), or is damaged in a way that no start mends.
+/// When the directory can't be checked ([`is_damage`] is then false), or has damage that no start can repair.
 pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> Result<Report, OpenError> {
-    // What can't be listed is told when it is read.
+    // Ignore an error here, because the scan reports it.
     let of = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
     let mut scanned = |more| {
@@ -96,7 +95,7 @@ pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> R
     })
 }
 
-/// Whether `error` says that the directory is damaged, and not that it could not be checked.
+/// Whether `error` means that the directory is damaged, and not just that it could not be checked.
 pub fn is_damage(error: &OpenError) -> bool {
     match error {
         OpenError::Rot { .. } | OpenError::Slots { .. } | OpenError::Contradiction { .. } => true,
@@ -106,7 +105,7 @@ pub fn is_damage(error: &OpenError) -> bool {
     }
 }
 
-/// Replays what is committed. `None` where a gap ends it.
+/// Replays the committed records. Returns `None` if it reaches a gap.
 fn replay(salvage: &Salvage, mut replayed: impl FnMut(u64)) -> Result<Option<Position>, String> {
     let (mut admission, mut next) = match salvage.beginning() {
         None => (Admission::new(), 0),

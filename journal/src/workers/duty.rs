@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::Span;
 
-/// How long a duty waits when the operating system refused a thread.
+/// How long a duty waits before it retries after the operating system refused a thread.
 const ASK_FOR_THREAD_AGAIN: Duration = Duration::from_millis(100);
 
 type Step = Box<dyn FnMut() -> Option<Duration> + Send>;
@@ -40,7 +40,7 @@ struct Schedule {
 }
 
 impl Duty {
-    /// A duty that will run in the current tracing span. It ignores wake-ups until it has a step.
+    /// Creates a duty that runs in the current tracing span. It ignores wake-ups until it has a step.
     pub(crate) fn new(env: &Env) -> Self {
         Duty(Arc::new(Runner {
             env: env.clone(),
@@ -82,7 +82,7 @@ impl Duty {
         }
     }
 
-    /// Whether it neither runs nor has an alarm.
+    /// Whether the duty neither runs nor has an alarm.
     #[cfg(test)]
     pub(crate) fn is_asleep(&self) -> bool {
         let schedule = lock(&self.0.schedule);

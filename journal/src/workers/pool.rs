@@ -1,4 +1,4 @@
-//! A pool that has as many threads as jobs ran at the same time lately.
+//! A thread pool that keeps as many threads as there recently were concurrent jobs.
 
 use super::lock;
 use redoubt_env::Env;
@@ -48,7 +48,7 @@ impl Pool {
         Ok(())
     }
 
-    /// Waits for a job. Returns `None` when the thread is to end.
+    /// Waits for a job. Returns `None` when the thread should end.
     fn next_job(&self, inbox: &Arc<Inbox>) -> Option<Job> {
         lock(&self.idle).push(inbox.clone());
         loop {

@@ -73,7 +73,7 @@ fn a_duty_keeps_the_order_and_misses_no_wake_up() {
         inbox
             .try_iter()
             .for_each(|(number, answer)| answer.send(number).unwrap());
-        // The next job often comes here: after the last look, and before the run ends.
+        // The next job often arrives here: after the last check of the inbox, and before the run ends.
         thread::yield_now();
         None
     };
@@ -91,7 +91,7 @@ fn a_duty_keeps_the_order_and_misses_no_wake_up() {
             );
         }
     };
-    // Alone first: another submitter's wake-up would hide a lost one.
+    // Submit from one thread first, because another submitter's wake-up would hide a lost one.
     submit();
     thread::scope(|scope| drop([(); 3].map(|()| scope.spawn(submit))));
     until("it sleeps", || duty.is_asleep());

@@ -1,4 +1,4 @@
-//! For long computations that stay on the runtime thread, which all journals share.
+//! Lets long computations yield the runtime thread, which all journals share.
 
 use redoubt_env::Env;
 use redoubt_types::BootTime;

@@ -1,4 +1,4 @@
-//! The one thread that wakes duties when their time has come. It runs none of them itself.
+//! The single thread that wakes duties when they are due. It runs none of them itself.
 
 use super::duty::Runner;
 use super::lock;
@@ -27,21 +27,21 @@ struct Timer {
 /// An alarm that was set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Alarm {
-    /// On the clock of [`now`].
+    /// The time when the alarm rings, on the clock of [`now`].
     pub(super) at: Duration,
     number: u64,
 }
 
-/// The time since boot.
+/// Returns the time since boot.
 pub(super) fn now(env: &Env) -> Duration {
     env.now().since(BootTime::new(Duration::ZERO))
 }
 
-/// Starts the thread, unless it runs.
+/// Starts the timer thread, unless it is already running.
 pub(super) fn start(env: &Env) -> io::Result<()> {
     let mut timer = lock(&TIMER);
     if !timer.is_started {
-        // The thread never ends. With the caller's `Env` it would keep that one's files, and their lock, for ever.
+        // The thread never ends. With the caller's `Env` it would keep the caller's files and their lock forever.
         env.spawn_thread("timer", || ring_alarms(&Env::real()))?;
         timer.is_started = true;
     }

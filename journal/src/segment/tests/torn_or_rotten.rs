@@ -1,10 +1,10 @@
-//! H7: a torn write is cut, rot is not, and nothing that was cut comes back.
+//! Tests H7: a torn write is cut off, corruption is not, and nothing that was cut off comes back.
 
 use super::*;
 use format::{Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
 use proptest::prelude::*;
 
-/// Every header in a segment file that checks out, in order.
+/// Returns every valid record header in an editlog, in order.
 fn headers(node: &Node, segment: u32) -> Vec<(u32, RecordHeader)> {
     let bytes = node.bytes(&node.segment(segment));
     let (header, _) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();
@@ -28,7 +28,7 @@ fn offset_of(node: &Node, segment: u32, index: u64) -> u32 {
         .0
 }
 
-/// Overwrites a sector with zeros, as when it never reached the disk.
+/// Overwrites a sector with zeros, as if it had never reached the disk.
 fn lose_sector(node: &Node, segment: u32, offset: u32) {
     let path = node.segment(segment);
     let mut bytes = node.bytes(&path);
@@ -43,7 +43,7 @@ fn last_index(recovered: &Recovered) -> Option<u64> {
 
 #[test]
 fn h07_torn_tail_is_cut() {
-    // One batch of eight records of 600 bytes, of which one sector is missing; others behind it are there.
+    // One batch has eight records of 600 bytes. One of its sectors is lost, and the later sectors survive.
     for lost in 3..8 {
         let node = Node::new(1);
         let (storage, _) = node.open().unwrap();
@@ -61,8 +61,8 @@ fn h07_torn_tail_is_cut() {
             "the sector of {lost} is lost, {kept} were kept"
         );
         assert!(recovered.truncated_bytes > 600);
-        // It is cut for ever: the same indexes are written again, and what lies behind the hole stays dead,
-        // also when a mark says that everything before is durable.
+        // The cut is permanent. The same indexes are written again, and the records after the hole stay gone, even when a mark says that
+        // everything before it is durable.
         fill(&storage, 2, kept, 20, 100);
         storage.idle();
         let want = read_all(&storage).unwrap();
@@ -88,7 +88,7 @@ fn h07_rot_below_the_mark_is_not_cut() {
         let before = node.files.clone();
         let offset = offset_of(&node, 1, 4);
         node.files.flip_bit(&node.segment(1), u64::from(offset) + 70, 2);
-        // Without the idle mark, the batch of record 5 already says that record 4 was durable.
+        // Even without the idle mark, the batch of record 5 states that record 4 was durable.
         let Err(OpenError::Rot {
             segment,
             position,
@@ -118,7 +118,7 @@ fn h07_rot_of_the_last_record_is_told_from_a_torn_write_by_the_mark() {
     let earlier = node.bytes(&beside);
     storage.idle();
     drop(storage);
-    // The mark comes first.
+    // Restore the older `end`, because the mark is written before that file.
     node.files.put(&beside, &earlier);
     node.files
         .flip_bit(&node.segment(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
@@ -148,14 +148,14 @@ fn h07_what_remains_undecidable_is_rot_of_the_last_batch_and_its_mark_until_the_
         "the file beside the log tells"
     );
     node.files.put(&beside, &earlier);
-    // As docs/disk-format.md says: this looks exactly as a torn write does.
+    // This looks exactly like a torn write, as docs/disk-format.md says.
     assert_eq!(last_index(&node.open().unwrap().1), Some(4));
 }
 
 #[test]
 fn h07_the_header_of_an_unused_segment_is_a_witness_too() {
-    // A crash between the next segment's creation and the seal; then rot of the last record before. Nothing
-    // behind it in its own file says that it was durable, but the unused segment's header does.
+    // The process crashes after it creates the next editlog and before the seal. Then the last record is corrupted. Nothing in its own file
+    // shows that it was durable, but the unused editlog's header does.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 7, 1600);
@@ -202,7 +202,7 @@ fn h07_truncated_suffix_stays_dead() {
         [1, 1, 1, 1, 1, 2, 2]
     );
     drop(storage);
-    // Nor does damage to the truncation itself bring the old records back.
+    // Damage to the truncation record does not bring the old records back either.
     let found = (1..9).flat_map(|s| headers(&node, s).into_iter().map(move |(o, h)| (s, o, h)));
     let (segment, offset, _) = found
         .into_iter()
@@ -215,7 +215,7 @@ fn h07_truncated_suffix_stays_dead() {
 
 #[test]
 fn h07_records_of_an_older_file_in_the_same_place_stay_dead() {
-    // What recycling will leave behind: a file's new header, and the old file's records where none is yet.
+    // Imitate a recycled file: a new header, followed by the old file's records.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 9, 100);
@@ -248,7 +248,7 @@ fn a_damaged_record_is_never_handed_out() {
     let payload_at = offset_of(&node, segment, index) + RECORD_HEADER_BYTES;
     node.files
         .flip_bit(&node.segment(segment), u64::from(payload_at) + 700, 5);
-    // The summary of the sealed segment spares its scan at the start, so the rot is found when it is read.
+    // The start skips the sealed editlog because of its summary, so only a read finds the corruption.
     let (storage, _) = node.open().unwrap();
     let before = ready(storage.read(0, 40, u64::MAX)).unwrap();
     assert_eq!(
@@ -310,8 +310,7 @@ fn a_crash_anywhere_in_a_roll_loses_nothing() {
             let acked = answer.is_ok();
             drop(storage);
             if seed % 2 == 0 {
-                // The process dies first: the next one finds what it wrote in the page cache, goes on, and
-                // then the power fails.
+                // The process dies first. The next process finds its writes in the page cache and continues, and then the power fails.
                 node.files.kill();
                 let (storage, recovered) = node.open().unwrap();
                 let next = last_index(&recovered).unwrap() + 1;

@@ -1,4 +1,4 @@
-//! The log's beginning moves: what is trimmed is gone for good, what is not is there, and the state up to there too.
+//! Tests trimming: trimmed records are gone for good, while the later records and the state at the new beginning survive.
 
 use super::history::Act;
 use super::world::World;
@@ -6,7 +6,7 @@ use super::*;
 use redoubt_env::sim_files::Fault;
 use std::ops::Range;
 
-/// A log of so many segments.
+/// Writes a log of `segments` editlogs.
 fn log(node: &Node, segments: u32) -> (Storage, Vec<LogRecord>) {
     let (storage, _) = node.open().unwrap();
     let mut index = 0;
@@ -37,7 +37,7 @@ fn not_found(storage: &Storage, indexes: Range<u64>) {
 
 #[test]
 fn what_is_trimmed_is_gone_and_what_follows_is_there_also_after_a_restart() {
-    // At the beginning of a file, in the midst of one, and before the last record.
+    // Trim to the start of a file, to the middle of a file, and to the last record.
     for at in 0..3 {
         let node = Node::new(1);
         let (storage, all) = log(&node, 6);
@@ -70,7 +70,7 @@ fn what_is_trimmed_is_gone_and_what_follows_is_there_also_after_a_restart() {
         assert_eq!(recovered.beginning.as_deref(), Some(&b"state"[..]));
         assert!(read_all(&storage).unwrap() == now);
         not_found(&storage, 0..first);
-        // And again.
+        // Trim a second time.
         let later = *storage.starts().last().unwrap();
         let last = now[(later - first) as usize - 1].id;
         assert!(trim(&storage, last, b"later").is_ok());
@@ -167,7 +167,7 @@ fn what_rots_behind_the_beginning_is_repaired_and_what_lay_before_is_not_missed(
     assert!(trim(&storage, all[first as usize - 1].id, b"state").is_ok());
     storage.remove_trimmed();
     drop(storage);
-    // Else a summary would be taken for what is there.
+    // Drop the summaries, or the start would trust them and skip the files.
     node.metadata = Arc::default();
     for (segment, offset, _) in repair::places(&node).into_iter().step_by(7) {
         repair::flip(&node, segment, offset + 70);
@@ -218,7 +218,7 @@ fn the_power_may_go_off_at_any_moment() {
     assert!((4..160).contains(&trimmed), "{trimmed} of 160");
 }
 
-/// A life in which the log is trimmed: at a file and within one, merged and not, and with nothing left.
+/// Returns a history with several trims: at the start of a file and within one, with and without merged files, and of the whole log.
 fn life() -> Vec<Act> {
     let grow = Act::Append {
         sizes: vec![700, 3000, 2000, 3000],

@@ -1,4 +1,4 @@
-//! H5: a vote that was answered is never taken back.
+//! Tests H5: an acknowledged vote never reverts.
 
 use super::*;
 use proptest::prelude::*;
@@ -35,7 +35,7 @@ fn h05_rot_of_the_newer_slot() {
                 Some(vote(term)),
                 "slot {slot} rotten"
             );
-            // And the copy is restored before the node acts on it.
+            // The start has restored the damaged copy before the node could act on the vote.
             node.files.flip_bit(&path(), (1 - slot) * 4096 + 30, 3);
             assert_eq!(
                 node.open().unwrap().1.vote,
@@ -64,7 +64,7 @@ fn h05_crash_between_the_votes_slots() {
                 assert_eq!(found, Some(vote(9)));
             }
             assert!(found == Some(vote(8)) || found == Some(vote(9)), "{found:?}");
-            // What was found may be acted on: from then on it survives the rot of either slot.
+            // The node may act on the recovered vote, so that vote must now survive corruption of either slot.
             node.files.flip_bit(&path(), seed % 2 * 4096 + 100, 1);
             assert_eq!(node.open().unwrap().1.vote, found);
         }
@@ -78,7 +78,7 @@ fn h05_power_cut_while_the_vote_of_a_killed_process_is_copied() {
             let node = Node::new(seed);
             let (storage, _) = node.open().unwrap();
             assert!(save(&storage, 8));
-            // Written, and neither synced nor answered.
+            // The vote is written, but neither synced nor acknowledged.
             node.files.power_off_after(1);
             assert!(!save(&storage, 9));
             drop(storage);

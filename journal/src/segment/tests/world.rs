@@ -1,4 +1,4 @@
-//! A node's storage, what is done to it (`acts`), and the model that says what must be there afterwards.
+//! Runs actions (`acts`) on a node's storage, and compares the result with a model.
 
 use super::history::{Act, Kept, Pending, Step};
 use super::repair::try_heal;
@@ -20,37 +20,37 @@ pub(super) struct World {
     storage: Option<Storage>,
     /// The log as last recovered.
     base: Vec<LogRecord>,
-    /// What was submitted since, and how much of it was answered.
+    /// The steps submitted since then, and how many of them were acknowledged.
     steps: Vec<Step>,
     acked_steps: usize,
     vote: Kept<Option<Vote>>,
-    /// `None` before the first start that succeeds.
+    /// `None` until a start succeeds.
     identity: Option<Kept<Identity>>,
     /// The index of the first record that is not trimmed.
     trims: Kept<u64>,
     pending: Vec<Pending>,
     committed_end: u64,
-    /// What a recovery must find at least.
+    /// The lowest committed end that a recovery may find.
     committed_floor: u64,
     term: u64,
     seed: u64,
-    /// Whether only the process ends when the power goes off, and when a call fails.
+    /// Whether a power failure, and a failed call, only kill the process and keep the page cache.
     kill_when_off: bool,
     kill_when_failed: bool,
     full: bool,
-    /// How many of the calls that were made to fail have had their consequences.
+    /// The number of injected faults that have been handled.
     faults_seen: usize,
-    /// What rotted since the last start, as it was before.
+    /// The file that was corrupted since the last start, with its earlier contents.
     rotted: Option<(PathBuf, Vec<u8>)>,
-    /// Starts that cut a torn end.
+    /// The number of starts that cut off a torn end.
     pub(super) cuts: usize,
-    /// Times that editlogs were merged.
+    /// The number of merges.
     pub(super) merges: usize,
-    /// Times that a merged one was among them.
+    /// The number of merges whose input included a merged file.
     pub(super) merged_again: usize,
-    /// Files that went because what was in them was trimmed.
+    /// The number of files that trims removed.
     pub(super) removed: usize,
-    /// Gaps that were closed, and rot that nobody could close.
+    /// The number of closed gaps, and of corruptions that could not be repaired.
     pub(super) healed: usize,
     pub(super) refused: usize,
 }
@@ -66,7 +66,7 @@ impl World {
         let mut node = Node::over(files);
         node.options.execution = Execution::Manual;
         node.options.batch_bytes = 8 * 1024;
-        // So that what was merged is merged again.
+        // These settings let merged files be merged again.
         node.options.merge_bytes = 128 * 1024;
         node.options.merge_at_files = 2;
         node.options.reserve_bytes = 0;
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// Starts the node, does all of `acts`, restarting it whenever it has to end, and cuts the power at last.
+    /// Starts the node and performs all `acts`. Restarts the node whenever it must end, and finally cuts the power.
     pub(super) fn run(&mut self, acts: &[Act]) -> Check {
         self.reopen()?;
         for act in acts {
@@ -110,7 +110,7 @@ impl World {
         self.crash()
     }
 
-    /// The `nth` call from here on fails.
+    /// Makes the `nth` call from now fail.
     pub(super) fn fail(&mut self, nth: u64, fault: Fault, kill: bool) {
         self.kill_when_failed = kill;
         self.node.files.fail_nth_of_all(nth, fault);
@@ -144,19 +144,19 @@ impl World {
         done
     }
 
-    /// Whether nothing has happened that a process ends of.
+    /// Whether the power is on and the storage has not failed.
     fn undisturbed(&self) -> bool {
         !self.node.files.is_off() && self.storage().failed().borrow().is_none()
     }
 
-    /// The calls that were made to fail since the last time that this was asked.
+    /// Returns the injected faults since the last call.
     fn new_faults(&mut self) -> Vec<(Call, Fault)> {
         let failed = self.node.files.failures().split_off(self.faults_seen);
         self.faults_seen += failed.len();
         failed
     }
 
-    /// Takes the answers that have come: in order, and none an error unless there is a reason.
+    /// Collects the completed operations. They must complete in order, and may fail only after a fault.
     fn collect(&mut self) -> Check {
         let excused = !self.undisturbed();
         let mut waits = false;
@@ -197,8 +197,8 @@ impl World {
         Ok(())
     }
 
-    /// Ends the process, and the machine, if the power went off or the storage failed. Whatever was made to fail must have
-    /// been said to have failed.
+    /// Restarts the process or the machine if the power or the storage has failed. Checks that the storage did not ignore an injected
+    /// fault.
     fn consequences(&mut self) -> Check {
         if self.node.files.is_off() {
             let kill = std::mem::take(&mut self.kill_when_off);
@@ -211,15 +211,15 @@ impl World {
         }
         check!(!faults.is_empty() || self.full, "it failed for no reason");
         self.refuses_everything()?;
-        // A failed sync leaves pages that read as written and are not on the disk (docs/disk-format.md, "What remains"):
-        // what a process would find in them, the next power cut may take.
+        // A failed sync leaves pages that read as written but are not on disk (docs/disk-format.md, "What remains"). Cut the power, or the
+        // next process could read data that a later power cut loses.
         let kill = self.kill_when_failed && !has_failed_sync(&faults);
         self.restart_disk(kill)?;
         self.crash()
     }
 
-    /// Goes on after `faults` without a failure: only reads, and space that is set aside, may be done without, or again; and what found
-    /// no room, but for syncs, since a spare may have made way.
+    /// Checks that the storage may continue after `faults`. It may skip or retry reads and preallocations. It may also retry a call that
+    /// found no space, except a sync, because it may have removed a spare.
     fn taken_well(&self, faults: &[(Call, Fault)]) -> Check {
         let reads = [Call::Open, Call::Read, Call::List, Call::Allocate];
         let syncs = [Call::Sync, Call::SyncDir];
@@ -257,7 +257,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts the power, or makes it a mere killing of the process. The metadata promises nothing.
+    /// Cuts the power, or only kills the process. Also drops metadata at random, because that store guarantees nothing.
     fn restart_disk(&mut self, kill: bool) -> Check {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(99);
         if kill {
@@ -288,7 +288,7 @@ impl World {
             let opened = self.node.open();
             if opened.is_ok() {
                 let mut faults = self.new_faults();
-                // A spare holds nothing. Discarding it is the right answer to a failed change of its length.
+                // A spare holds no data, so discarding it is the correct response to a failed change of its length.
                 for _ in 0..self.spares_discarded_since(&before) {
                     if let Some(at) = faults.iter().position(|f| *f == (Call::Write, Fault::Io)) {
                         faults.remove(at);
@@ -328,7 +328,7 @@ impl World {
         self.compare(recovered, found)
     }
 
-    /// How many of the spares among `before` are gone, and did not become editlogs.
+    /// Returns how many spares in `before` are gone without having become editlogs.
     fn spares_discarded_since(&self, before: &[PathBuf]) -> usize {
         let (spares, editlogs) = (self.node.paths("spare-"), self.node.paths("editlog"));
         let is_gone = |path: &&PathBuf| path.to_string_lossy().contains("/spare-") && !spares.contains(path);
@@ -336,7 +336,7 @@ impl World {
         before.iter().filter(is_gone).count().saturating_sub(new_editlogs)
     }
 
-    /// Repairs what rotted, if that is what `error` says; `None` when it is to be tried again.
+    /// Repairs the corruption if `error` reports any. Returns `None` if the start should be retried.
     fn mend(&mut self, error: OpenError) -> Check<Option<OpenError>> {
         let log = self.log();
         let Some((path, before)) = self
@@ -349,7 +349,7 @@ impl World {
         match try_heal(&self.node, &log) {
             Err(error @ OpenError::Io { .. }) => return Ok(Some(error)),
             Ok(closed) if closed > 0 => self.healed += closed,
-            // What stands around it contradicts itself: that is refused, and somebody restores the file.
+            // The data around the damage is contradictory. The node refuses it, and an administrator restores the file.
             _ => {
                 self.node.files.put(path, before);
                 self.refused += 1;
@@ -358,7 +358,7 @@ impl World {
         Ok(None)
     }
 
-    /// Compares what a start found with what it must find, and goes on from there.
+    /// Compares the recovered state with the model, and then resets the model to that state.
     fn compare(&mut self, recovered: Recovered, found: Vec<LogRecord>) -> Check {
         let mut log = self.base.clone();
         let first = match &recovered.beginning {

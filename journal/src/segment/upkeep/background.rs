@@ -1,6 +1,6 @@
-//! What is done behind the log's back, as long as it is open: reading all files again, making spares, merging.
+//! Runs the background work of an open log: scrubs, spares, merges and the removal of trimmed files.
 //!
-//! Each job runs when an event makes it due. It polls only while the disk refuses what it needs.
+//! Each job runs when an event makes it due. It polls only while the disk refuses its requests.
 
 use super::merge::{Merge, Merging, Stopped};
 use super::scrub::{Checked, Scrub};
@@ -30,7 +30,7 @@ pub(crate) fn start(core: &Arc<Core>, env: &Env) -> io::Result<()> {
     Ok(())
 }
 
-/// The step runs only until the storage ends, and does not keep it alive.
+/// Assigns a step that runs only until the storage ends, and does not keep the storage alive.
 fn assign(
     core: &Arc<Core>,
     duty: &Duty,
@@ -40,7 +40,7 @@ fn assign(
     duty.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
 }
 
-/// A random time in the second half of the period. A node opens all its journals at once, and they should not scrub at once.
+/// Returns a random time in the second half of the period. A node opens all its journals at once, and they should not scrub at once.
 fn first_scrub_after(every: Duration, random: [u8; 2]) -> Duration {
     every - every / (2 << u16::BITS) * u32::from(u16::from_le_bytes(random))
 }
@@ -54,17 +54,17 @@ fn scrub(core: &Core) -> Scrub {
     }
 }
 
-/// Waits for each bytes as long as they may take.
+/// Returns a callback that pauses long enough to keep the rate at `bytes_per_second`.
 fn pace(core: &Core, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
     let per_second = bytes_per_second.max(1) as f64;
     move |bytes| core.pause(Duration::from_secs_f64(bytes as f64 / per_second))
 }
 
-/// As of [`Storage::check`](crate::segment::Storage::check); `work` has what is queued worked off.
+/// Implements [`Storage::check`](crate::segment::Storage::check). `work` must cause the queue to be processed.
 pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl FnOnce()) -> Checked {
     let mut checked = Checked::default();
     scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && pace(bytes));
-    // By the thread that writes them: else a copy that is being written would look damaged.
+    // The writing thread checks the slots. Otherwise a slot that is being written would look damaged.
     let (answer, answered) = mpsc::channel();
     core.submit(Op::CheckSlots(Box::new(move |mended| drop(answer.send(mended)))));
     work();
@@ -88,12 +88,12 @@ pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl F
     checked
 }
 
-/// How often a disk that refuses is asked again for spares.
+/// The interval between attempts to make a spare while the disk refuses.
 const PROVIDE_EVERY: Duration = Duration::from_millis(250);
-/// Pause between two steps of filling: so that the log's own syncs have the disk most of the time.
+/// The pause between two steps of filling a spare. It leaves the disk to the log's syncs most of the time.
 const FILL_EVERY: Duration = Duration::from_millis(20);
 
-/// Takes one step towards the spares that the log should have.
+/// Does one step of making the log's spares.
 fn provide_step(core: &Core) -> Option<Duration> {
     if core.space.is_starved() {
         core.duties.remove.wake();
@@ -109,7 +109,7 @@ fn provide_step(core: &Core) -> Option<Duration> {
     }
 }
 
-/// Reads all files again.
+/// Rereads all files.
 fn scrub_step(core: &Core) -> Option<Duration> {
     let checked = check(core, &mut pace(core, core.options.scrub_bytes_per_second), || {});
     for why in &checked.unchecked {
@@ -123,7 +123,7 @@ fn scrub_step(core: &Core) -> Option<Duration> {
     Some(core.options.scrub_every)
 }
 
-/// As of [`Storage::merge`](crate::segment::Storage::merge).
+/// Implements [`Storage::merge`](crate::segment::Storage::merge).
 pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
     let _one_at_a_time = lock(&core.merging);
     let mut merge = Merge {
@@ -146,10 +146,10 @@ pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
     }
 }
 
-/// How many times longer the pause is after an attempt that came to nothing.
+/// The factor by which the pause is longer after a failed attempt.
 const MERGE_LATER: u32 = 6;
 
-/// Each step merges one run of small editlogs.
+/// Returns a step that merges one run of small editlogs each time it runs.
 fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
     let (mut last_attempt, mut pause, mut told) = (env.now(), Duration::ZERO, String::new());
     move |core| {
@@ -174,12 +174,12 @@ fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
     }
 }
 
-/// How often a disk that refuses is asked again to remove trimmed files.
+/// The interval between attempts to remove trimmed files while the disk refuses.
 const REMOVE_EVERY: Duration = Duration::from_millis(500);
-/// Pause between two files: their blocks are given back while the log's own syncs wait.
+/// The pause between two removals, because the log's syncs wait while a file's blocks are freed.
 const NEXT_FILE_AFTER: Duration = Duration::from_millis(20);
 
-/// As of [`Storage::remove_trimmed`](crate::segment::Storage::remove_trimmed); `goes_on` is asked before each file.
+/// Implements [`Storage::remove_trimmed`](crate::segment::Storage::remove_trimmed). Calls `goes_on` before each file.
 pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) -> usize {
     let first = lock(&core.shared).first_segment;
     if first <= core.removed_before.load(Ordering::SeqCst) {
@@ -197,7 +197,7 @@ pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) 
             count
         }
         Ok(None) => 0,
-        // A file system that copies on write needs room even for that. Later, then.
+        // On a copy-on-write file system, even a removal needs space. Retry later.
         Err(failure) if failure.is_for_want_of_room() => {
             tracing::warn!(%failure, "editlogs that a base covers are left");
             0
@@ -209,7 +209,7 @@ pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) 
     }
 }
 
-/// Removes the files of what was trimmed.
+/// Removes the files of trimmed editlogs.
 fn remove_step(core: &Core) -> Option<Duration> {
     core.begin_meanwhile();
     let files = remove_trimmed(core, &mut |_| core.pause(NEXT_FILE_AFTER));
@@ -220,10 +220,10 @@ fn remove_step(core: &Core) -> Option<Duration> {
     some_are_left.then_some(REMOVE_EVERY)
 }
 
-/// How often a store of metadata that could not be opened is tried again.
+/// The interval between attempts to reopen the metadata store.
 const REVIVE_EVERY: Duration = Duration::from_secs(10);
 
-/// Has the metadata go back to its disk, if that takes it.
+/// Tries to move the metadata from memory back to its disk.
 fn revive_step(core: &Core) -> Option<Duration> {
     core.revive_metadata();
     core.metadata_needs_revival().then_some(REVIVE_EVERY)

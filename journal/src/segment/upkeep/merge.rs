@@ -1,8 +1,10 @@
-//! Merging: many small editlogs become few larger ones, behind the back of all who use them.
+//! Merges many small editlogs into a few larger files, invisibly to the log's users.
 //!
-//! Every restart that cuts a torn end, and every change of the segments' size, leaves small files behind, each with space set
-//! aside for a large one. Promises that at each moment, whatever fails, every segment lies somewhere as a whole: the originals
-//! go only once the merged file is durable, was read back from the disk and checked record by record, and has its name.
+//! Every restart that cuts off a torn end, and every change of the editlog size, leaves small files. Each keeps the preallocated space of a
+//! large one.
+//!
+//! Whatever fails, every editlog always exists whole in some file. The originals are removed only after the merged file is durable, has
+//! been read back and checked record by record, and has its final name.
 
 use super::scrub::{Left, Scrub};
 use crate::segment::files::beginning;
@@ -23,12 +25,12 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes copied at once.
+/// How many bytes are copied at a time.
 const COPY_BYTES: usize = 256 * 1024;
-/// Bytes written between two syncs: the log's own syncs wait for what the disk is given here.
+/// How many bytes are written between two syncs. The log's own syncs have to wait for these writes.
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A file with sealed segments.
+/// A file that holds sealed editlogs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
     first: u32,
@@ -36,11 +38,10 @@ pub(crate) struct Piece {
     bytes: u64,
 }
 
-/// Which of `pieces`, adjacent and in order, are to become one file: the first and the last segment.
+/// Chooses adjacent `pieces` to merge into one file. The pieces are in log order. Returns the first and the last editlog.
 ///
-/// As a file grows by merges it waits for neighbours of about its size: the largest of those that are merged has at most two
-/// thirds of all their bytes. So a byte is copied again only when its file becomes half as large again (as in a log-structured
-/// merge tree with size tiers).
+/// A merged file waits for neighbours of similar size: the largest input may be at most two thirds of the total. A byte is therefore copied
+/// again only when its file grows by half, as in a size-tiered log-structured merge tree.
 pub(crate) fn plan(pieces: &[Piece], options: &Options) -> Option<(u32, u32)> {
     let most = options.merge_bytes;
     (0..pieces.len()).find_map(|from| {
@@ -62,34 +63,34 @@ pub(crate) fn plan(pieces: &[Piece], options: &Options) -> Option<(u32, u32)> {
     })
 }
 
-/// What came of an attempt.
+/// The result of an attempt to merge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Merging {
     /// There is nothing to merge.
     Nothing,
-    /// So many files became one.
+    /// Several files became one.
     Done {
-        /// Files that are gone.
+        /// The number of files that were replaced.
         files: usize,
-        /// Length of the new one, bytes.
+        /// The length of the new file in bytes.
         bytes: u64,
     },
-    /// All is as it was, and why.
+    /// Nothing was merged, for the given reason.
     NotNow(String),
 }
 
-/// Why none was made.
+/// The reason why a merge stopped.
 pub(crate) enum Stopped {
-    /// What was to be copied is damaged.
+    /// An input is corrupt.
     Rot(Rot),
-    /// A failed write or sync, which is final.
+    /// A write or sync failed, which is fatal.
     Failure(Failure),
-    /// Whatever else keeps it from being made now.
+    /// Any other reason that prevents the merge for now.
     NotNow(String),
 }
 
 impl From<Failure> for Stopped {
-    /// That there is no space is no damage: nothing was begun that something else rests on. A sync that fails is.
+    /// A lack of space only postpones the merge, because nothing depends on the new file yet. A failed sync is always fatal.
     fn from(failure: Failure) -> Self {
         match failure.is_for_want_of_room() {
             true => Stopped::NotNow("the disk has no room for it".to_owned()),
@@ -104,12 +105,12 @@ impl Stopped {
     }
 }
 
-/// The merging of a log's editlogs.
+/// A merge of a log's editlogs.
 pub(crate) struct Merge<'a> {
     pub(crate) core: &'a Core,
-    /// Knows the files, and checks them.
+    /// Locates and checks the files.
     pub(crate) scrub: Scrub,
-    /// Hears of the bytes as they are read or written, and says whether to go on.
+    /// Gets the size of each read and write, and returns whether to continue.
     pub(crate) pace: &'a mut dyn FnMut(u64) -> bool,
 }
 
@@ -125,7 +126,7 @@ impl Merge<'_> {
         let fresh = path.with_extension("new");
         let made = self.make(&merged, &sources, &path, &fresh);
         if matches!(made, Err(Stopped::NotNow(_) | Stopped::Rot(_))) {
-            // It holds nothing that does not lie elsewhere. After a failure nothing is changed any more; the next opening does.
+            // The unfinished file holds only copies, so remove it. After a fatal failure nothing may change, and the next start removes it.
             let files = &self.scrub.files;
             self.core
                 .held
@@ -147,7 +148,7 @@ impl Merge<'_> {
         hindrance(self.core).map_or(Ok(()), |why| Err(Stopped::NotNow(why)))
     }
 
-    /// Tells of so many bytes; an error if it is not to go on.
+    /// Reports progress of `bytes`. Fails if the merge must stop.
     fn goes_on(&mut self, bytes: u64) -> Result<(), Stopped> {
         self.unhindered()?;
         match (self.pace)(bytes) {
@@ -156,7 +157,7 @@ impl Merge<'_> {
         }
     }
 
-    /// The files with sealed segments, in the order of the log.
+    /// Returns the files that hold sealed editlogs, in log order.
     fn pieces(&self) -> Vec<Piece> {
         let shared = lock(&self.scrub.shared);
         let mut pieces: Vec<(Piece, Option<&Lies>)> = Vec::new();
@@ -180,7 +181,7 @@ impl Merge<'_> {
         pieces.into_iter().map(|(piece, _)| piece).collect()
     }
 
-    /// What is to be merged, and where it lies now.
+    /// Returns the table of the new merged file, and the current location of each editlog.
     fn read(&self, (first, last): (u32, u32)) -> Result<(Merged, Vec<Lies>), Stopped> {
         let (mut members, mut sources) = (Vec::new(), Vec::new());
         for number in first..=last {
@@ -211,12 +212,12 @@ impl Merge<'_> {
         }
     }
 
-    /// Makes the merged file under the name `fresh`, checks it, gives it its name, and removes what it replaces.
+    /// Writes the merged file as `fresh`, checks it, renames it, and removes the files that it replaces.
     fn make(&mut self, merged: &Merged, sources: &[Lies], path: &Path, fresh: &Path) -> Result<(), Stopped> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
-        // Nothing rests on it yet.
+        // These errors are not fatal, because nothing depends on the file yet.
         let refused = |e: io::Error| Stopped::NotNow(format!("{} can't be made: {e}", path.display()));
-        // Under the lock, as all that changes the directory: it may be another's by now.
+        // Like every change of the directory, this needs the lock, because the directory may have another owner by now.
         let create = || {
             file::remove(&*files, fresh)?;
             files.open(fresh, Mode::CreateNew).map_err(refused)
@@ -230,7 +231,7 @@ impl Merge<'_> {
             self.copy(member, &lies, &*new, path, &mut unsynced)?;
         }
         sync(&*new, path)?;
-        // What is read next comes from the disk.
+        // Drop the cached pages, so that the check reads from the disk.
         new.forget(0, merged.file_bytes());
         for (member, lies) in merged.lie(&dir) {
             if !redoubt_env::planted::on("merge_not_checked") {
@@ -251,7 +252,7 @@ impl Merge<'_> {
             .ok_or_else(Stopped::ended)?
     }
 
-    /// Copies one segment. What of it can't be read stays behind, as zeros: whether patches stand for that is seen later.
+    /// Copies one editlog, with zeros for unreadable bytes. The later check finds out whether patches cover those bytes.
     fn copy(
         &mut self,
         member: &Member,
@@ -288,7 +289,7 @@ impl Merge<'_> {
         self.stopped(left, number)
     }
 
-    /// Checks the copy of a segment as any segment is checked, with the patches that belong to it.
+    /// Checks the copy of an editlog like any other editlog, with its patches applied.
     fn check(&mut self, member: &Member, copy: Arc<dyn File>, path: &Path) -> Result<(), Stopped> {
         let number = member.header.segment;
         let generation = |number| lock(&self.scrub.shared).generations.get(&number).copied();
@@ -302,7 +303,7 @@ impl Merge<'_> {
         match checked {
             Ok(()) => Ok(()),
             Err(Left::Rot(_)) => {
-                // Because it was copied so?
+                // Check whether the original is damaged too.
                 let source = self.scrub.open(number).map_err(|e| self.unread(e, number))?;
                 self.scrub
                     .file(source, number, generation, next, None, self.pace)
@@ -314,8 +315,10 @@ impl Merge<'_> {
         }
     }
 
-    /// The order matters: the file beside is there before any original goes, so that a table that is lost then is told by the
-    /// other; and readers are told before the originals go, so that whoever finds one gone finds the other by asking again.
+    /// Publishes the merged file and removes the originals.
+    ///
+    /// The order matters. The `contents-` file exists before any original is removed, so a lost table can be restored from its copy. The
+    /// layout changes before the originals are removed, so a reader that misses a file finds the new one when it looks again.
     fn publish(&self, merged: &Merged, sources: &[Lies], path: &Path, fresh: &Path) -> Result<(), Failure> {
         let Scrub {
             shared, dir, files, ..
@@ -327,7 +330,7 @@ impl Merge<'_> {
             .and_then(|()| sync())
             .and_then(|()| merged.write_beside(&**files, dir));
         if let Err(failure) = named {
-            // A disk that is full gets its room back; unless there was a file of this name that segments lie in.
+            // On a full disk, remove the new files again, unless they replaced a file of the same name that holds editlogs.
             if failure.is_for_want_of_room() && sources.iter().all(|lies| *lies.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
                 file::remove(
@@ -345,7 +348,7 @@ impl Merge<'_> {
         let mut used = None;
         for (old, number) in BTreeMap::from_iter(replaced) {
             match self.dispose_of(old, number, used.is_none()) {
-                // A file system that copies on write needs room even for that. The next opening removes it.
+                // On a copy-on-write file system, even a removal needs space. The next start removes the file.
                 Err(failure) if failure.is_for_want_of_room() => {
                     tracing::warn!(%failure, "an editlog that was merged is left");
                 }
@@ -355,15 +358,16 @@ impl Merge<'_> {
         if !redoubt_env::planted::on("reused_before_its_name_is_gone") {
             sync()?;
         }
-        // Only now: until then a power cut may bring the old name back, and under that name what it holds.
+        // Recycle the file only after the sync. Until then a power cut could restore its old name, and its contents would count as an
+        // editlog.
         if let Some(number) = used {
             self.core.space.reuse(number);
         }
         Ok(())
     }
 
-    /// Removes the files of segments before `first`, oldest first, and what told of earlier beginnings. Returns how many, or `None` when it
-    /// was told not to go on.
+    /// Removes the files of the editlogs before `first`, oldest first, and the earlier beginning files. Returns the number of editlog
+    /// files, or `None` if it was stopped.
     pub(crate) fn remove_before(&mut self, first: u32) -> Result<Option<usize>, Failure> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
         let names = files.list(&dir).map_err(Failure::new("list", &dir))?;
@@ -400,21 +404,21 @@ impl Merge<'_> {
             None => return Ok(None),
             Some(ended) => ended?,
         }
-        // As of `publish`.
+        // Recycle the file only after the sync, as in `publish`.
         if let Some(number) = used {
             self.core.space.reuse(number);
         }
         Ok(Some(old.len()))
     }
 
-    /// Removes a file that segment `number` lay in, and perhaps others; or, if it `may_be_used`, puts it where it is used again:
-    /// then returns the number for that.
+    /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_be_used` allows it, renames the file for recycling
+    /// instead, and returns its number as a spare.
     fn dispose_of(&self, old: &Path, number: u32, may_be_used: bool) -> Result<Option<u32>, Failure> {
         let Scrub {
             shared, dir, files, ..
         } = &self.scrub;
         if let Some(range) = merged::range_at(old) {
-            // It may still hold others, or be the very file that was made again.
+            // The file may still hold other editlogs, or be the new merged file under the same name.
             let is_in_use = lock(shared).layout.merged.values().any(|lies| *lies.path == *old);
             let removed = if is_in_use {
                 Ok(())
@@ -430,14 +434,14 @@ impl Merge<'_> {
         };
         let moved = files.rename(old, &place).map_err(Failure::new("rename", old));
         match moved {
-            // Its directory has no room for another name: all the more it has to go.
+            // The directory has no space for another name, so remove the file instead.
             Err(failure) if failure.is_for_want_of_room() => file::remove(&**files, old).map(|()| None),
             moved => moved.map(|()| Some(used)),
         }
     }
 }
 
-/// Why nothing may be merged now, if so.
+/// Returns the reason why nothing may be merged now, if there is one.
 fn hindrance(core: &Core) -> Option<String> {
     if let Some(failure) = &*core.failed.borrow() {
         return Some(failure.to_string());
@@ -445,7 +449,7 @@ fn hindrance(core: &Core) -> Option<String> {
     if core.rot.borrow().is_some() {
         return Some("what rotted is to be repaired first".to_owned());
     }
-    // Without threads nobody makes spares, and there is never plenty.
+    // Without threads no spares are made, so space never counts as plentiful.
     let is_kept = core.options.execution == Execution::Threads;
     let is_low = is_kept && *core.space.room().borrow() != Room::Plenty;
     is_low.then(|| "the disk has no room for it".to_owned())

@@ -1,7 +1,7 @@
-//! A data directory that rot keeps from being opened: what of it can be read, and what closes its gaps.
+//! Reads the intact records of a directory that is too corrupt to open, and closes its gaps.
 //!
-//! Promises that nothing in the directory is changed but by [`Salvage::close_gap`], which adds a file and changes none.
-//! Whether records are the ones that are missing is the caller's to prove; that they fit is checked here.
+//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller must prove that its records are the missing ones.
+//! This module checks only that they fit.
 
 use crate::segment::files::beginning::BEGINNING;
 use crate::segment::files::end::END;
@@ -22,7 +22,7 @@ use redoubt_env::files::DirLock;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// An open directory with gaps. It is locked as long as this lives.
+/// An open directory with gaps. It stays locked while this value lives.
 pub struct Salvage {
     env: Env,
     dir: PathBuf,
@@ -39,18 +39,18 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Bytes of the files in `dir` that [`Salvage::open`] reads.
+    /// Returns the total size of the files in `dir` that [`Salvage::open`] reads.
     ///
     /// # Errors
-    /// When they can't be listed.
+    /// When the files can't be listed or measured.
     pub fn bytes_in(env: &Env, dir: &Path) -> std::io::Result<u64> {
         crate::segment::files::file::bytes_in(&**env.files(), dir)
     }
 
-    /// Reads all of `dir`, but what the summaries in `metadata` tell of. `progress` hears of each file's bytes. Blocks.
+    /// Reads all editlogs in `dir` except those with a valid summary in `metadata`. Calls `progress` with the size of each file. Blocks.
     ///
     /// # Errors
-    /// Whatever keeps it from being read, or damage of which nothing around it tells what is missing.
+    /// When the directory can't be read, or when the data around some damage does not determine what is missing.
     pub fn open(
         env: &Env,
         dir: &Path,
@@ -58,7 +58,7 @@ impl Salvage {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Salvage, OpenError> {
         let files = env.files();
-        // First, so that no lock is made where there is no node.
+        // Read the identity first, so that no lock file is created in a directory that is not a node's.
         let (identity, identity_damaged) = peek_identity(&**files, dir)?;
         let lock = lock_dir(&**files, dir)?;
         let mut spoilt_copies = Vec::new();
@@ -68,7 +68,7 @@ impl Salvage {
         spoilt_copies.extend(scan.beginning_is_spoilt.then(|| BEGINNING.to_owned()));
         spoilt_copies.extend(scan.end_is_spoilt.then(|| END.to_owned()));
         spoilt_copies.extend(scan.spoilt_merged.iter().map(merged::Found::name));
-        // What is said behind a gap may be about records that replaced those that stand here before it.
+        // Use only commit information from before the first gap. Later information may refer to records that replaced the earlier ones.
         let first_gap = scan
             .gaps
             .first()
@@ -98,51 +98,52 @@ impl Salvage {
         })
     }
 
-    /// As of [`Recovered::beginning`](crate::segment::Recovered::beginning).
+    /// Returns the same state as [`Recovered::beginning`](crate::segment::Recovered::beginning).
     pub fn beginning(&self) -> Option<&[u8]> {
         self.beginning.as_deref()
     }
 
-    /// Whose directory it is.
+    /// Returns the directory's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Two-slot files, and tables of merged editlogs, of which one copy is damaged: the next start makes it again from the
-    /// other.
+    /// Returns the files with one damaged copy: two-slot files, the beginning, and the tables of merged files. The next start restores that
+    /// copy from the other.
     pub fn spoilt_copies(&self) -> &[String] {
         &self.spoilt_copies
     }
 
-    /// Segments whose header block is damaged or lost: the next start makes it again from what others tell.
+    /// Returns the editlogs whose header block is damaged or lost. The next start rebuilds it from its copies.
     pub fn spoilt_headers(&self) -> &[u32] {
         &self.spoilt_headers
     }
 
-    /// Behind the last record.
+    /// Returns the index after the last record.
     pub fn end(&self) -> u64 {
         self.ids.last().map_or(0, |id| id.index + 1)
     }
 
-    /// What is missing, in the order of the log.
+    /// Returns the gaps in log order.
     pub fn gaps(&self) -> &[Gap] {
         &self.gaps
     }
 
-    /// Every index below was known to be committed. It may be older than what was, never newer (H8).
+    /// Returns the index below which all records were known to be committed. It may be older than the true value, but never newer (H8).
     pub fn committed_end(&self) -> u64 {
         self.committed_end
     }
 
-    /// The id of the record at `index`, unless that is missing.
+    /// Returns the id of the record at `index`, unless that record is missing.
     pub fn log_id_at(&self, index: u64) -> Option<LogId> {
         self.ids.get(index).filter(|id| id.leader != patch::MISSING)
     }
 
-    /// Records from `start` up to `end`, `bytes_max` of payload but at least one; fewer where one can't be read.
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Stops early at a record that
+    /// can't be read.
     ///
     /// # Errors
-    /// When not even the first can be read.
+    /// When the first record can't be read.
     pub fn read(&self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
         let end = end.min(self.ids.end);
         if start >= end {
@@ -151,14 +152,14 @@ impl Salvage {
         lock(&self.reader).read(start, end, bytes_max)
     }
 
-    /// Puts `records` into `gap`: durable, and part of the log from the next start on. They MUST be the ones that are
-    /// wanted ([`Gap::first_wanted`], [`Gap::end_wanted`]).
+    /// Durably fills `gap` with `records`. They are part of the log from the next start on. They MUST be the wanted records
+    /// ([`Gap::first_wanted`], [`Gap::end_wanted`]).
     ///
     /// # Errors
-    /// A failed write, which leaves the gap as it is.
+    /// When a write fails. The gap then stays open.
     ///
     /// # Panics
-    /// When they do not fit: only a bug of the caller can do that.
+    /// When the records do not fit, which is a bug in the caller.
     pub fn close_gap(&mut self, gap: &Gap, records: &[LogRecord]) -> Result<(), Failure> {
         let indexes = records.iter().map(|r| r.id.index);
         let first = gap.first_wanted();

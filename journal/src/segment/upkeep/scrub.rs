@@ -1,8 +1,7 @@
-//! Reading every file again while the node runs, so that rot is found as long as others have what it took.
+//! Rereads every file while the node runs, to find corruption while peers still have the data.
 //!
-//! Decides only whether what was durable can still be read; what is done about it is for others. Promises to take nothing for
-//! damage that a writer is at this moment making: of the segment that is written to, only what was durable before the check
-//! began is looked at.
+//! The scrub decides only whether durable data is still readable, and leaves the repair to its callers. It never mistakes a write in
+//! progress for damage: in the active editlog, it checks only the bytes that were durable before it began.
 
 use crate::segment::files::damage::{Known, Rot};
 use crate::segment::files::file;
@@ -24,19 +23,19 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-/// Bytes read at once, unless a record is larger.
+/// How many bytes are read at a time, unless a record is larger.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// What a check of all files found.
+/// The result of a check of all files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Bytes that were read.
+    /// The number of bytes read.
     pub bytes: u64,
-    /// The first damage of each file that has any.
+    /// The first corruption in each damaged file.
     pub rot: Vec<Rot>,
-    /// Two-slot files one copy of which was damaged, and was made again from the other.
+    /// The two-slot files in which a damaged copy was restored.
     pub mended: Vec<&'static str>,
-    /// Why files could not be checked. Empty when all were.
+    /// The reasons why files could not be checked. Empty if all were checked.
     pub unchecked: Vec<String>,
 }
 
@@ -48,12 +47,12 @@ pub(crate) struct Scrub {
     pub(crate) known: Arc<Known>,
 }
 
-/// Why a file was left.
+/// The reason why the check of a file ended early.
 pub(crate) enum Left {
-    /// Where, in the segment.
+    /// Corruption at this offset in the editlog.
     Rot(u32),
     Io(io::Error),
-    /// The caller wants no more.
+    /// The caller stopped the check.
     Enough,
 }
 
@@ -67,7 +66,7 @@ impl From<Stop> for Left {
 }
 
 impl Scrub {
-    /// Reads all files. `pace` hears of the bytes as they are read, and says whether to go on.
+    /// Reads all files. `pace` gets the size of each read and returns whether to continue.
     pub(crate) fn run(&self, checked: &mut Checked, pace: &mut dyn FnMut(u64) -> bool) {
         let (generations, durable) = {
             let shared = lock(&self.shared);
@@ -104,7 +103,7 @@ impl Scrub {
         self.tables(checked);
     }
 
-    /// The tables of the merged files.
+    /// Checks the tables of the merged files.
     fn tables(&self, checked: &mut Checked) {
         let in_use = || -> BTreeSet<_> {
             let shared = lock(&self.shared);
@@ -125,7 +124,7 @@ impl Scrub {
                     false
                 }
             };
-            // A larger one may have taken its place since.
+            // A larger merged file may have replaced this one in the meantime.
             if spoilt && in_use().contains(&path) {
                 let path = path.to_path_buf();
                 checked.rot.push(Rot {
@@ -137,18 +136,18 @@ impl Scrub {
         }
     }
 
-    /// Where segment or patch `number` lies.
+    /// Returns the location of editlog or patch `number`.
     pub(crate) fn lies(&self, number: u32) -> Lies {
         locate::find(&self.shared, &self.dir, number)
     }
 
-    /// Opens segment or patch `number`, wherever it lies.
+    /// Opens editlog or patch `number` at its current location.
     pub(crate) fn open(&self, number: u32) -> io::Result<Arc<dyn File>> {
         locate::open(&*self.files, &self.shared, &self.dir, number)
     }
 
-    /// Walks one file: up to `end`, or to the seal that names `next`, or to where `next` says that it was cut; a patch has
-    /// neither, and ends with its own seal.
+    /// Checks the records of one file. It stops at `end`, at the seal that names `next`, or where the header of `next` says that the file
+    /// was cut. A patch has neither `end` nor `next`, and ends with its own seal.
     pub(crate) fn file(
         &self,
         opened: Arc<dyn File>,
@@ -221,7 +220,8 @@ impl Scrub {
         }
     }
 
-    /// The header of a segment, and its block's checksum, unless it is damaged: that is told when it is that segment's turn.
+    /// Returns an editlog's header and its block's checksum, or `None` if the header is damaged. The check of that editlog reports the
+    /// damage.
     pub(crate) fn header_of(&self, number: u32) -> Result<Option<(SegmentHeader, u32)>, Left> {
         let file = match self.open(number).map_err(Stop::from) {
             Ok(file) => file,
@@ -236,7 +236,7 @@ impl Scrub {
     }
 }
 
-/// The record at `at`, if it checks out and links; with its checksum.
+/// Returns the header and checksum of the record at `at`, if the record is valid and links to `link`.
 fn record(chunk: &mut Chunk, generation: u64, at: Position, link: u32) -> Result<(RecordHeader, u32), Stop> {
     let head = chunk.get(at.offset, RECORD_HEADER_BYTES as usize)?;
     let (header, crc) = RecordHeader::decode(&head, generation, at).ok_or(Stop::Damaged)?;

@@ -1,4 +1,4 @@
-//! What is done to a node's storage.
+//! Performs each action of a test history on a node's storage.
 
 use super::super::repair::places;
 use super::*;
@@ -70,7 +70,7 @@ impl World {
             Act::Merge => self.merge()?,
             Act::Trim { upto, at_a_file } => self.trim(*upto, *at_a_file),
             Act::RemoveTrimmed => self.remove_trimmed()?,
-            // Whatever fails, there is no spare then.
+            // Any failure here only means that no spare is made.
             Act::Provide => {
                 drop(self.storage().provide());
                 self.new_faults();
@@ -83,7 +83,7 @@ impl World {
         let done = self.pend(true);
         self.storage().close(done);
         while self.storage().turn() > 0 {}
-        // Without room a log closes without its last mark, so the next start may find an older committed end (H8).
+        // Without space a log closes without its last mark, so the next start may find an older committed end (H8).
         let faults = self.node.files.failures().split_off(self.faults_seen);
         if self.full || faults.iter().any(|(_, fault)| *fault != Fault::Io) {
             self.pending.last_mut().unwrap().committed_end = 0;
@@ -114,7 +114,7 @@ impl World {
         self.steps[..self.acked_steps]
             .iter()
             .for_each(|s| s.apply(&mut acked));
-        // What a later, unanswered truncation removes is not committed.
+        // Do not commit records that a later, unacknowledged truncation removes.
         let log = self.log();
         let common = acked.iter().zip(&log).take_while(|(a, b)| a == b).count() as u64;
         let end = self.committed_end + common.saturating_sub(self.committed_end) * upto / 16;
@@ -153,7 +153,7 @@ impl World {
         Ok(())
     }
 
-    /// Has all that was submitted done, and the log marked.
+    /// Completes all submitted operations, and marks the log.
     fn settle(&mut self) -> Check {
         while self.storage().turn() > 0 {}
         self.storage().idle();
@@ -202,14 +202,14 @@ impl World {
         self.storage = None;
         self.node.metadata = Arc::default();
         let places = places(&self.node);
-        // Of the last one nobody can tell whether it was torn.
+        // Skip the last record, because its corruption looks like a torn write.
         if let Some((_, before)) = places.split_last()
             && let Some((segment, offset, header)) = before.get(record % before.len().max(1))
         {
             let lies = self.node.lies(*segment);
             let before = self.node.bytes(&lies.path);
             let at = lies.byte(*offset);
-            // One that was torn and cut may end with the file.
+            // A torn record that was cut off may extend past the end of the file.
             let there = header.span().min(before.len() as u64 - at);
             self.rotted = Some((lies.path.to_path_buf(), before));
             self.node.files.flip_bit(&lies.path, at + byte % there, 3);

@@ -1,8 +1,8 @@
-//! Which of RESP's two versions a client speaks.
+//! Tracks which RESP version a client speaks.
 //!
-//! Decides which `HELLO` a client may bring along to a shared connection: one that asks for a version and says a name at most.
-//! The server answers it on a connection of the client's own, and is asked there which version that left before the client
-//! shares one again: what it speaks is never guessed. Must not know a connection.
+//! A client may return to a shared connection after a `HELLO` that sets only a version and perhaps a name. The server answers that `HELLO`
+//! on a dedicated connection. Before the client shares again, the proxy asks that connection for its version, so it never guesses. This
+//! module must not know a connection.
 
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -10,23 +10,23 @@ use redoubt_resp::request::RequestHead;
 /// A version of RESP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Protocol {
-    /// What every connection begins with.
+    /// The version that every connection starts with.
     #[default]
     Resp2,
-    /// What `HELLO 3` asks for.
+    /// The version that `HELLO 3` selects.
     Resp3,
 }
 
-/// What a `HELLO` leaves on its connection.
+/// The state that a `HELLO` sets on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hello<'a> {
-    /// A version, if it is granted, and this name, if any.
+    /// Only a version, if the server grants it, and this name, if any.
     Version(Option<&'a [u8]>),
-    /// It may be anything.
+    /// Possibly other state too.
     More,
 }
 
-/// What this command leaves, if it is a `HELLO`.
+/// Returns the state that this command sets, if it is a `HELLO`.
 pub(super) fn hello(head: &RequestHead) -> Option<Hello<'_>> {
     if !head.is(0, "hello") {
         return None;
@@ -40,18 +40,18 @@ pub(super) fn hello(head: &RequestHead) -> Option<Hello<'_>> {
     })
 }
 
-/// Whether every server takes this for a name or a version of a library, and the head shows all of it.
+/// Whether every server accepts `name` as a client name, library name or library version, and the head shows all of it.
 pub(super) fn is_plain_name(name: &[u8]) -> bool {
     name.len() < 256 && name.iter().all(|b| (b'!'..=b'~').contains(b))
 }
 
-/// The version in the answer to a `HELLO` without arguments.
+/// Returns the version in the reply to `HELLO`.
 pub(super) fn version_of(answer: &Value) -> Option<Protocol> {
     match answer.field("proto").and_then(Value::as_int) {
         Some(2) => Some(Protocol::Resp2),
         Some(3) => Some(Protocol::Resp3),
         Some(_) => None,
-        // A server that does not know the command speaks what there was before it.
+        // A server without the command speaks RESP2.
         None => {
             let unknown = answer
                 .as_error()

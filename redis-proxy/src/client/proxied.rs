@@ -1,7 +1,7 @@
-//! The PROXY protocol: a load balancer tells whose connection it passes on, before the first byte of that.
+//! Reads the PROXY protocol header, in which a load balancer names the client before the client's first byte.
 //!
-//! Decides what a header says, version 1 or 2. Promises that not a byte behind it is taken, and that a connection without a
-//! well-formed one is refused: whoever may connect here is trusted to tell the truth, and nobody else should be able to.
+//! It accepts versions 1 and 2, and reads no byte past the header. A connection without a valid header is refused. The header is not
+//! authenticated, so only trusted hosts should be able to reach the port.
 
 use ppp::{v1, v2};
 use redoubt_env::net::Conn;
@@ -10,14 +10,13 @@ use std::io;
 use std::net::SocketAddr;
 use tokio::io::AsyncReadExt;
 
-/// A header of version 1 at most, bytes, its CR LF among them; by the protocol.
+/// The protocol's limit for a version 1 header, including its CR LF.
 const V1_BYTES_MAX: usize = 107;
 
-/// Reads the header. Returns the address of whom the connection is for, `None` when it is the load balancer's own, or of
-/// none that is known.
+/// Reads the header and returns the client's address. Returns `None` for the load balancer's own connection, or an unknown client.
 ///
 /// # Errors
-/// When there is none, or what the network says.
+/// When there is no valid header, or the read fails.
 pub(crate) async fn read_header(conn: &mut Box<dyn Conn>) -> io::Result<Option<SocketAddr>> {
     let mut head = vec![0; v2::PROTOCOL_PREFIX.len()];
     conn.read_exact(&mut head).await?;
@@ -75,7 +74,7 @@ mod tests {
     use proptest::prelude::*;
     use tokio::io::AsyncWriteExt;
 
-    /// What comes of these bytes and the end of the connection, and what is left of them.
+    /// Reads a header from a connection that sends `bytes` and closes. Returns the result and the unread bytes.
     async fn read(bytes: &[u8]) -> (io::Result<Option<SocketAddr>>, Vec<u8>) {
         let (mut far, near) = tokio::io::duplex(64 * 1024);
         far.write_all(bytes).await.unwrap();

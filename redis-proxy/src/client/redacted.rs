@@ -1,8 +1,7 @@
-//! Answers in which a server tells of its connections, and of what they said: the proxy's own are left out.
+//! Hides the proxy's own connections and commands in replies that list the server's connections or their commands.
 //!
-//! Decides which commands are answered so, and what a client is shown of such an answer. `ROLE` and `INFO` name replicas for
-//! clients to read from: nobody can connect to the one that captures the stream. Promises that every other byte is as the server
-//! sent it. Must not know a connection: which ones are the proxy's own is asked of [`super::peers`].
+//! For example, `ROLE` and `INFO` list replicas that clients may read from, but no client can connect to the capture link. Every other byte
+//! stays as the server sent it. This module must not know a connection: it asks [`super::peers`] which ones are the proxy's own.
 
 use super::own_commands::{OwnCommands, is_marked};
 use super::peers::{OwnConnection, Peers, Purpose};
@@ -13,34 +12,34 @@ use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REDACTED_BYTES_MAX;
 use std::collections::VecDeque;
 
-/// How many answers behind a question without a number are looked at: more than messages come in between, and few, since a client may have
-/// stored what looks like one.
+/// How many replies are examined after a command whose reply has no number. It exceeds the number of messages that usually come in between.
+/// It is small because a client may have stored a value that looks like such a reply.
 const LOOKS: u32 = 64;
-/// Entries that `SLOWLOG GET` shows unless it is told how many.
+/// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
 
-/// An answer from which something is left out.
+/// A kind of reply that is redacted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Redacted {
-    /// To `ROLE`.
+    /// The reply to `ROLE`.
     Role,
-    /// To `INFO`.
+    /// The reply to `INFO`.
     Info,
-    /// To `CLIENT LIST`.
+    /// The reply to `CLIENT LIST`.
     ClientList,
-    /// To `SLOWLOG GET` and the like: so many entries, or all.
+    /// The reply to `SLOWLOG GET` or `COMMANDLOG GET`, with this many entries, or all.
     SlowLog(Option<usize>),
-    /// To `SLOWLOG LEN`.
+    /// The reply to `SLOWLOG LEN` or `COMMANDLOG LEN`.
     SlowLogLength,
-    /// To `EXEC`: those to queued commands, by their places.
+    /// The reply to `EXEC`, with the positions of the queued commands whose replies are redacted.
     Exec(Vec<(usize, Redacted)>),
 }
 
 impl Redacted {
-    /// Those that are known by what they say.
+    /// The kinds that can be recognised by their content.
     const KNOWN: [Redacted; 3] = [Redacted::Role, Redacted::Info, Redacted::ClientList];
 
-    /// How this command is answered, if something is left out of it.
+    /// Returns the kind of this command's reply, if it is redacted.
     pub fn of(head: &RequestHead) -> Option<Self> {
         let is = |word: &str| head.is(0, word);
         let (is_slowlog, is_commandlog) = (is("slowlog"), is("commandlog"));
@@ -57,7 +56,7 @@ impl Redacted {
         }
     }
 
-    /// What the server is asked instead, if it has to tell more than the client wants to know.
+    /// Returns the command to send instead, if redacting needs more than the client asked for.
     pub fn question(&self, head: &RequestHead) -> Option<Vec<Bytes>> {
         if !matches!(self, Redacted::SlowLog(_) | Redacted::SlowLogLength) {
             return None;
@@ -69,7 +68,7 @@ impl Redacted {
         Some(args)
     }
 
-    /// What a client is shown of `frame`; `None` for all of it.
+    /// Returns the redacted `frame`, or `None` if it stays unchanged.
     fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
         match self {
             Redacted::Role => role(frame, &peers.own()),
@@ -98,7 +97,7 @@ impl Redacted {
     }
 }
 
-/// As many entries as `SLOWLOG GET` is told; `None` for what the server complains of.
+/// Parses the count of `SLOWLOG GET`. Returns `None` for a count that the server refuses.
 fn entries(count: &[u8]) -> Option<Redacted> {
     let text = std::str::from_utf8(count).ok()?;
     let count: i32 = text
@@ -108,37 +107,37 @@ fn entries(count: &[u8]) -> Option<Redacted> {
     Some(Redacted::SlowLog(usize::try_from(count).ok()))
 }
 
-/// Goes over a client's answers, and leaves something out of some.
+/// A filter that redacts some of a client's replies.
 #[derive(Debug, Default)]
 pub struct Redactor {
-    /// Which answers, by their numbers.
+    /// The replies to redact, with their numbers.
     awaited: VecDeque<(u64, Redacted)>,
-    /// How many answers are looked at, since any of them may be one of those.
+    /// How many more replies are examined by their content.
     looks: u32,
-    /// What has come of the first of them.
+    /// The bytes so far of a reply that may need redacting.
     begun: BytesMut,
-    /// It is too large to be looked at.
+    /// Whether that reply is too large to examine, and passes unchanged.
     passes: bool,
 }
 
 impl Redactor {
-    /// The answer with this number, counted from 1, is one of those. Numbers grow.
+    /// Marks the reply with this number, counted from 1, for redaction. The numbers must grow.
     pub fn expect(&mut self, number: u64, redacted: Redacted) {
         self.awaited.push_back((number, redacted));
     }
 
-    /// One that has no number is still to come: it is known by what it says.
+    /// Expects a reply that has no number, and must be recognised by its content.
     pub fn expect_any(&mut self) {
         self.looks = LOOKS;
     }
 
-    /// Whether any is still to come.
+    /// Whether a reply to redact may still come.
     pub fn is_waiting(&self) -> bool {
         self.looks > 0 || !self.awaited.is_empty()
     }
 
-    /// Appends to `out` what is shown of `bytes`, in which `frames` end, and has those end where they do in what is shown.
-    /// `answered` answers came before them.
+    /// Appends the redacted `bytes` to `out`. `frames` lists the frames that end in `bytes`, and is updated to their new ends. `answered`
+    /// replies came before them.
     pub fn show(
         &mut self,
         bytes: &[u8],
@@ -167,7 +166,7 @@ impl Redactor {
                     None if self.looks > 0 => known(&begun, peers).or_else(|| known_within(&begun, peers)),
                     None => None,
                 };
-                // The awaited answer may be within that of an EXEC, behind any number of these.
+                // The awaited reply may be inside an EXEC's reply, after any number of `+QUEUED`.
                 self.looks = self.looks.saturating_sub(u32::from(begun != b"+QUEUED\r\n"[..]));
                 match shown {
                     Some(shown) => out.extend_from_slice(&shown),
@@ -179,7 +178,7 @@ impl Redactor {
         self.take(&bytes[start..], answered + 1, out);
     }
 
-    /// Keeps what belongs to an awaited answer, passes on everything else.
+    /// Buffers the bytes of an awaited reply, and passes all others on.
     fn take(&mut self, bytes: &[u8], number: u64, out: &mut BytesMut) {
         let is_awaited = self
             .awaited
@@ -196,7 +195,7 @@ impl Redactor {
     }
 }
 
-/// The frames within an array.
+/// Splits an array into its frames.
 fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let line_end = frame.windows(2).position(|w| w == b"\r\n")?;
     let count: usize = std::str::from_utf8(frame[..line_end].strip_prefix(b"*")?)
@@ -221,13 +220,13 @@ fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     out
 }
 
-/// The same as [`Redacted::show`] of an answer that is known by what it says.
+/// Like [`Redacted::show`], for a reply that is recognised by its content.
 fn known(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
     let mut kinds = Redacted::KNOWN.iter();
     kinds.find_map(|kind| kind.show(frame, peers))
 }
 
-/// The same of an `EXEC`'s answers.
+/// Like `known`, for the replies inside an `EXEC`'s reply.
 fn known_within(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
     let answers = elements(frame)?;
     let shown: Vec<_> = answers.iter().map(|answer| known(answer, peers)).collect();
@@ -239,7 +238,7 @@ fn known_within(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
     is_changed.then(|| array(&all))
 }
 
-/// What a string says.
+/// Returns the content of a string frame.
 fn string(frame: &[u8]) -> Option<&[u8]> {
     let content = frame.strip_suffix(b"\r\n")?;
     match frame.first()? {
@@ -252,11 +251,11 @@ fn string(frame: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The same kind of text with what `change` makes of it, which is `None` when that is the same.
+/// Applies `change` to the text of a bulk or verbatim string. Both return `None` if nothing changes.
 fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec<u8>> {
     let kind = char::from(*frame.first().filter(|kind| matches!(kind, b'$' | b'='))?);
     let said = std::str::from_utf8(string(frame)?).ok()?;
-    // A verbatim string begins with what kind of text it is.
+    // A verbatim string begins with its format.
     let (format, said) = if kind == '=' {
         said.split_at_checked(4)?
     } else {
@@ -266,7 +265,7 @@ fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec
     Some(format!("{kind}{}\r\n{format}{said}\r\n", format.len() + said.len()).into_bytes())
 }
 
-/// Without the replica that captures.
+/// Removes the capture link from the reply to `ROLE`.
 fn role(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<u8>> {
     let [role, offset, replicas] = elements(frame)?[..] else {
         return None;
@@ -288,7 +287,7 @@ fn is_own_replica(own: &[OwnConnection], ip: Option<&str>, port: Option<&str>) -
         .is_some_and(|(ip, port)| own.iter().any(|own| own.is_replica_at(ip, port)))
 }
 
-/// The same, in the words of `INFO`: `slave0:ip=127.0.0.1,port=7001,state=online,…`.
+/// Removes the capture link from the text of `INFO`: `slave0:ip=127.0.0.1,port=7001,state=online,…`.
 fn info(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &str| {
         let (name, fields) = line.split_once(':')?;
@@ -311,7 +310,7 @@ fn info(text: &str, own: &[OwnConnection]) -> Option<String> {
             .and_then(|n| n.trim_end().parse::<usize>().ok());
         match (is_own(line.trim_end()), count) {
             (Some(true), _) => {}
-            // They are counted without a gap.
+            // Number the remaining replicas without a gap.
             (Some(false), _) => {
                 let fields = line.split_once(':').map_or("", |(_, fields)| fields);
                 out += &format!("slave{replicas}:{fields}");
@@ -324,7 +323,7 @@ fn info(text: &str, own: &[OwnConnection]) -> Option<String> {
     Some(out)
 }
 
-/// Without the proxy's own connections, but for those that stand for the clients who share them. `None` when there are none.
+/// Removes the proxy's own connections, except shared ones, which stand for their clients. Returns `None` if there are none to remove.
 fn client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &&str| {
         let id = line
@@ -357,7 +356,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// As it is shown: a WAIT as what the client asked for, which stands behind the script that answers it.
+    /// Returns the entry as the client sees it. The script that answers a WAIT is shown as that WAIT, which is in its arguments.
     fn show(&self) -> Option<Vec<u8>> {
         let mut fields: Vec<Vec<u8>> = self.fields.iter().map(|field| field.to_vec()).collect();
         if wait::SHOWN_BEFORE
@@ -370,9 +369,9 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// The entries that clients made, the latest first, as the server has them.
+/// Returns the entries of clients' commands, newest first as on the server.
 fn slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
-    /// No client of the proxy may say these.
+    /// The proxy refuses these commands from clients.
     const REPLICAS: [&str; 2] = ["\"REPLCONF\"", "\"PSYNC\""];
     let entries: Option<Vec<Entry<'_>>> = elements(frame)?.into_iter().map(Entry::of).collect();
     let (entries, mut commands) = (entries?, OwnCommands::default());
@@ -381,7 +380,7 @@ fn slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
         let is_own = commands.is_next(entry.from, entry.said.as_bytes())
             || REPLICAS.iter().any(|word| entry.said.starts_with(word))
             || is_from_own(entry.from, own);
-        // What follows an AUTH on its connection tells whose it is.
+        // The next command on the same connection shows whether an AUTH is the proxy's.
         let mut later = entries[..at].iter().rev();
         let authenticates = entry.said.starts_with("\"AUTH\"")
             && later
@@ -395,7 +394,7 @@ fn slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
     Some(shown)
 }
 
-/// Whether nothing that comes from there is a client's.
+/// Whether all commands from `addr` are the proxy's own.
 fn is_from_own(addr: &[u8], own: &[OwnConnection]) -> bool {
     own.iter()
         .any(|own| own.purpose != Purpose::Shared && own.is_all_from(addr))

@@ -1,7 +1,7 @@
-//! The replies of a dedicated connection, from the server to the client's [`Outbox`].
+//! Carries the replies of a dedicated connection from the server to the client's [`Outbox`].
 //!
-//! This module finds where replies end, turns a marker's error into the refusal's text, hides the proxy's own commands, and
-//! tells the outbox what kind each reply is. It decides nothing about release, and must not know a socket or a clock.
+//! This module finds where replies end, turns a marker's error into the refusal's text, hides the proxy's own commands, and classifies each
+//! reply for the outbox. It decides nothing about release, and must not know a socket or a clock.
 
 use super::inspect::RefusalCode;
 use super::monitor::Monitor;
@@ -14,42 +14,41 @@ use redoubt_resp::reply::{FrameEnd, ReplyError, ReplyRewriter};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, GUEST_ANSWER_BYTES_MAX};
 
-/// The beginning of an answer at most, bytes, that is not held before it is known whether it reveals anything. Longer than any
-/// refusal.
+/// A partial reply up to this size waits for its end, so that the proxy can see whether it reveals data. Every refusal is shorter.
 const BEGUN_BYTES_MAX: usize = 1024;
 
 /// The state of one client's reply path.
 pub struct Replies {
     rewriter: ReplyRewriter,
-    /// Markers whose errors have not come back. Under CLIENT REPLY OFF they never do: replies then go through
-    /// the slower of two ways for the rest of the connection, and that is all.
+    /// The number of markers whose errors have not come back. Under CLIENT REPLY OFF they never do. The only consequence is that the
+    /// connection's replies take the slower path from then on.
     markers: usize,
     outbox: Outbox,
     waiter: Waiter,
-    /// Whole answers that were received, pushes apart.
+    /// The number of whole replies received, without pushes.
     answers: u64,
-    /// Pauses that the client may ask for, by the server's answers.
+    /// The client's pause requests that the server has allowed.
     asked: Vec<Asked>,
-    /// Once the client has asked for MONITOR.
+    /// Set once the client has sent MONITOR.
     monitor: Option<Monitor>,
-    /// Once it has asked what the server tells of its clients.
+    /// Set once the client has sent a command whose reply is redacted.
     redactor: Option<(Redactor, Peers)>,
-    /// Bytes of the answer that is coming in.
+    /// The size so far of the incoming reply.
     begun: usize,
-    /// Those answers of which the last was a large one.
+    /// The number of replies up to and including the last large one.
     until_large: u64,
-    /// What the next answers are to.
+    /// The commands that the next replies belong to.
     expected: Expected,
-    /// Ends of the answers that the last read brought.
+    /// The ends of the replies in the last read.
     frames: Vec<FrameEnd>,
-    /// Whether the beginning of the answer that is coming in is held already.
+    /// Whether the start of the incoming reply is already held.
     within: bool,
-    /// What that beginning has said of it.
+    /// Whether that start shows an invalidation.
     within_invalidates: Option<Invalidates>,
 }
 
 impl Replies {
-    /// The reply path of a new connection.
+    /// Creates the reply path of a new connection.
     pub fn new(waiter: Waiter, marker_prefix: &str) -> Self {
         Replies {
             rewriter: ReplyRewriter::new(marker_prefix),
@@ -69,12 +68,12 @@ impl Replies {
         }
     }
 
-    /// What the next answers are to.
+    /// Returns the commands that the next replies belong to.
     pub fn expected(&mut self) -> &mut Expected {
         &mut self.expected
     }
 
-    /// The server was sent this; `None` when answers don't tell any more what they are to.
+    /// Records commands that were sent. `None` means that replies can no longer be matched to commands.
     pub fn expect(&mut self, asked: Option<impl Iterator<Item = AskedFor>>) {
         match asked {
             Some(asked) => asked.for_each(|asked| self.expected.ask(asked)),
@@ -82,47 +81,47 @@ impl Replies {
         }
     }
 
-    /// The same, behind `owed`: bytes that were released elsewhere.
+    /// Puts `owed` in front of all replies. These bytes were released on a shared connection.
     #[must_use]
     pub(super) fn behind(mut self, owed: BytesMut) -> Self {
         self.outbox = Outbox::owing(owed);
         self
     }
 
-    /// Whole answers that were received, pushes apart.
+    /// Returns the number of whole replies received, without pushes.
     pub fn answers(&self) -> u64 {
         self.answers
     }
 
-    /// How many of the last of them were all small enough for a shared connection.
+    /// Returns how many of the latest replies in a row were small enough for a shared connection.
     pub fn small_answers(&self) -> u64 {
         self.answers - self.until_large
     }
 
-    /// The hold, to be woken by it.
+    /// Returns the waiter through which the hold wakes this connection.
     pub fn waiter(&self) -> &Waiter {
         &self.waiter
     }
 
-    /// Markers were sent: their errors are to be replaced.
+    /// Records that `n` markers were sent, whose errors must be replaced.
     pub fn expect_markers(&mut self, n: usize) {
         self.markers += n;
     }
 
-    /// Pauses that the client has asked for, and may, since this was last called.
+    /// Takes the client's pause requests that the server has allowed since the last call.
     pub fn take_asked(&mut self) -> Vec<Asked> {
         std::mem::take(&mut self.asked)
     }
 
-    /// MONITOR was sent: from now on the proxy's own commands are left out of what comes. `authenticates` says whether it
-    /// sends AUTH, too.
+    /// Records that MONITOR was sent, and hides the proxy's own commands from now on. `authenticates` says whether the proxy sends AUTH
+    /// too.
     pub fn expect_monitor(&mut self, authenticates: bool) {
         let at_boundary = self.rewriter.at_boundary();
         self.monitor
             .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
     }
 
-    /// Something is to be left out of these answers, by their numbers, or of `any`: what concerns the proxy's own connections.
+    /// Marks replies for redaction by their numbers. `any` adds a reply that has no number.
     pub fn expect_redacted(&mut self, answers: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
         if answers.is_empty() && !any {
             return;
@@ -143,15 +142,15 @@ impl Replies {
         self.outbox.len() < CLIENT_HELD_BYTES_MAX && self.outbox.pieces() < CLIENT_HELD_PIECES_MAX
     }
 
-    /// Where the next bytes are to be read to, with room for `at_least`.
+    /// Returns the buffer for the next read, with space for `at_least` bytes.
     pub fn tail(&mut self, at_least: usize) -> &mut impl BufMut {
         self.outbox.tail(at_least)
     }
 
-    /// The last `n` bytes were just appended to the tail, received by `now`: they are held from here on.
+    /// Holds the `n` bytes that were just appended to the tail. They were received by `now`.
     ///
     /// # Errors
-    /// When they can't be a server's answers. Nothing of them is ever released then.
+    /// When they are not valid replies. None of them is ever released then.
     pub fn received(&mut self, n: usize, now: BootTime) -> Result<(), ReplyError> {
         let start = self.outbox.incoming().len() - n;
         let (answers, until_large) = (&mut self.answers, &mut self.until_large);
@@ -203,12 +202,12 @@ impl Replies {
         Ok(())
     }
 
-    /// Holds the incoming answers. They end at `frames`, counted from `start`, where the new bytes begin.
+    /// Holds the incoming replies. They end at `frames`, counted from `start`, where the new bytes begin.
     fn hold_answers(&mut self, start: usize, frames: &[FrameEnd], now: BootTime) {
         if self.outbox.incoming().len() == start {
             return;
         }
-        // One for all of them: they were received together.
+        // One ticket covers all of them, since they were received together.
         let ticket = self.waiter.ticket();
         let has_caches = self.waiter.has_caches();
         let mut held = 0;
@@ -226,7 +225,7 @@ impl Replies {
             answered.changes &= has_caches && invalidates.is_none();
             answered.reveals_nothing &= !std::mem::take(&mut self.within);
             if let Some(running) = running_function(bytes) {
-                // That none is running tells that the function has ended, and its writes may be uncommitted.
+                // "No function is running" reveals that the function has ended, and its writes may be uncommitted.
                 answered.reveals_nothing &=
                     matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
             }
@@ -254,7 +253,7 @@ impl Replies {
         }
     }
 
-    /// Holds the incoming bytes as they are, without waiting for the end of their answer.
+    /// Holds the incoming bytes as they are, without waiting for the end of their reply.
     pub fn end_begun(&mut self, now: BootTime) {
         let len = self.outbox.incoming().len();
         if len > 0 {
@@ -263,8 +262,8 @@ impl Replies {
         }
     }
 
-    /// Whether only the client itself, or answers that wait for `round`, keep invalidations back. An unread invalidation behind
-    /// a very large answer does not count: a server would deliver it just as late.
+    /// Whether invalidations are delayed only by the client itself, or by replies that wait for `round`. An unread invalidation behind a
+    /// very large reply does not count, because a server would deliver it just as late.
     pub fn has_told(&self, round: Round) -> bool {
         !self.has_invalidations() || self.waiter.has_told(&self.outbox, round)
     }
@@ -274,7 +273,7 @@ impl Replies {
         self.outbox.has_invalidations()
     }
 
-    /// Whether nothing has come of the next answer.
+    /// Whether no byte of the next reply has arrived.
     pub fn is_between_answers(&self) -> bool {
         !self.within && self.outbox.incoming().is_empty() && self.rewriter.at_boundary()
     }
@@ -285,27 +284,27 @@ impl Replies {
         self.end_begun(now);
     }
 
-    /// Answers a command that no server got, with this error. All earlier commands MUST be answered.
+    /// Answers a command that was not sent to the server with this error. All earlier commands MUST be answered.
     pub fn refuse(&mut self, error: &str) {
         self.outbox.refuse(format!("-{error}\r\n").as_bytes());
     }
 
-    /// What may be written to the client now.
+    /// Returns the bytes that may be written to the client now.
     pub fn released(&mut self) -> &[u8] {
         self.outbox.release(&self.waiter.progress(), &self.waiter)
     }
 
-    /// The client has taken the first `n` released bytes.
+    /// Records that the client has taken the first `n` released bytes.
     pub fn written(&mut self, n: usize) {
         self.outbox.written(n);
     }
 
-    /// When the oldest bytes that are still held were received.
+    /// Returns when the oldest held bytes were received.
     pub fn held_since(&self) -> Option<BootTime> {
         self.outbox.held_since()
     }
 
-    /// The replies that were received and not written.
+    /// Returns the replies that were received and not written.
     pub(super) fn outbox(&self) -> &Outbox {
         &self.outbox
     }
@@ -321,8 +320,8 @@ impl Replies {
     }
 }
 
-/// Recognizes the answer to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of
-/// that function's entry.
+/// Recognizes the reply to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of that
+/// function's entry.
 fn running_function(answer: &[u8]) -> Option<u8> {
     answer
         .get(4..)?

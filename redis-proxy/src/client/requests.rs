@@ -1,11 +1,11 @@
-//! The request path: a client's bytes in, the server's bytes out.
+//! Decides which bytes the server gets for each command of a dedicated connection.
 //!
-//! Decides what of each command goes to the server: its own bytes unchanged, or a *marker* in its place when
-//! it is refused. A marker is a command that no server knows, so the server itself answers with an error, in
-//! order, aborts an open MULTI, and keeps silent under CLIENT REPLY OFF; on the way back the error's text is
-//! replaced ([`super::replies`]). A WAIT becomes a script that gives its answer, for the same reasons, and a CLIENT PAUSE
-//! something that the server would let the same clients do. Promises that no byte of a command leaves before its head was inspected.
-//! Must not know a socket.
+//! A command is forwarded unchanged, or replaced by a *marker* if it is refused. A marker is a command that no server knows. So the server
+//! itself replies with an error in the right order, aborts an open MULTI, and stays silent under CLIENT REPLY OFF. The reply path then
+//! replaces the error's text ([`super::replies`]). For the same reasons, a WAIT becomes a script that returns its reply, and a CLIENT PAUSE
+//! becomes a command that needs the same permissions.
+//!
+//! No byte of a command is forwarded before its head was inspected. This module must not know a socket.
 
 mod kinds;
 
@@ -33,47 +33,47 @@ use std::time::Duration;
 enum Route {
     Forward,
     Drop,
-    /// Depends on its bytes: dropped if they name `set_repl`.
+    /// Dropped if the bytes contain `set_repl`, and otherwise forwarded.
     ForwardUnlessSetRepl(RefusalCode),
 }
 
-/// What one call to [`Requests::pass`] came upon.
+/// The events of one call to [`Requests::pass`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Passed {
-    /// Markers that were sent in the place of refused commands.
+    /// The number of markers that were sent.
     pub markers: usize,
     /// Whether MONITOR was sent.
     pub monitor: bool,
-    /// Whether the client has begun to cache what it reads.
+    /// Whether the client has begun to cache its reads.
     pub caches: bool,
-    /// For how long nothing more may be passed on; [`Duration::MAX`] for as long as the caller will have it.
+    /// How long forwarding must stop. [`Duration::MAX`] leaves the limit to the caller.
     pub pause: Option<Duration>,
-    /// Whether a pause of clients was asked for: nothing more is to be passed on before its answer is there.
+    /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded before the reply.
     pub asked: bool,
-    /// Answers from which something is to be left out, by their numbers.
+    /// The replies to redact, with their numbers.
     pub redacted: Vec<(u64, Redacted)>,
-    /// The same of one that has no number.
+    /// Whether a reply without a number must be redacted.
     pub redacts_any: bool,
-    /// What the client did wrong, once.
+    /// The client's protocol error. It is reported once.
     pub error: Option<Offence>,
 }
 
-/// A protocol error of a client. Nothing more of what it sends is passed on.
+/// A client's protocol error. None of its later bytes are forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Offence {
-    /// The server was given bytes that make it answer with that very error and close the connection.
+    /// The server got bytes that make it reply with the same error and close the connection.
     LeftToServer,
-    /// It happened within a command of which the server has a part. The server must get no more, so that the
-    /// part is never executed; the client gets this line.
+    /// The error is inside a command that the server has partly received. The server must get no more, so that it never executes that part.
+    /// The client gets this line.
     Midway(String),
 }
 
-/// Why a command that may be answered with anything is not passed on.
+/// Why a command that can return any reply is not forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// The server is busy: it is to be refused, once everything before it is answered.
+    /// The server is busy. The command must be refused once all earlier ones are answered.
     Refusable,
-    /// It is not known whether the server is: it is to be asked.
+    /// The proxy must first ask whether the server is busy.
     Unasked,
 }
 
@@ -82,59 +82,59 @@ pub enum Doubt {
 pub struct Requests {
     scanner: RequestScanner,
     peers: Peers,
-    /// What every marker's name begins with.
+    /// The prefix of every marker's name.
     marker_prefix: Arc<str>,
     route: Route,
-    /// Whether a head was taken whose first bytes were not.
+    /// Whether a head was taken but not yet the first bytes of its command.
     body_due: bool,
-    /// What has come of a command that depends on its bytes.
+    /// The bytes so far of a command whose route depends on them.
     undecided: BytesMut,
-    /// Whether a part of the command in progress has been given to the server.
+    /// Whether the server has received part of the command in progress.
     midway: bool,
     failed: bool,
-    /// The command with which the client came here from a shared connection.
+    /// The next command, if its head was already scanned. A client may bring it from a shared connection.
     first: Option<RequestHead>,
-    /// What the server says of its commands, if the client may go back there.
+    /// The table of plain commands, if the client may return to a shared connection.
     plain: Option<Arc<Plain>>,
     ties: Ties,
-    /// What the client has said about itself.
+    /// The names that the client has set for itself.
     names: Names,
-    /// Commands that the server has got, or a part of.
+    /// The number of commands that the server has received, wholly or in part.
     commands: u64,
-    /// How many of them there were with the last one that is whole.
+    /// The number of the last whole command.
     whole: u64,
-    /// How many of them there were with the last one that may wait.
+    /// The number of the last command that may block.
     waits_until: u64,
-    /// Whether answers don't tell which commands were answered.
+    /// Whether replies can no longer be matched to commands.
     uncountable: bool,
     /// A WAIT that is answered once its pause is over.
     paused: Option<Wait>,
-    /// Whether the client has begun a transaction, and whether something was queued in it that may write.
+    /// `Some` inside a transaction. The value says whether a queued command may write.
     multi: Option<bool>,
-    /// How many commands were queued in it, and which answers of theirs something is to be left out of.
+    /// The number of queued commands, and those whose replies must be redacted.
     queued: (usize, Vec<(usize, Redacted)>),
-    /// Commands that may write are not passed on now.
+    /// Set while commands that may write are held back.
     held: Option<Arc<Writes>>,
-    /// Whether the next command is one of those.
+    /// Whether the next command is held back for that reason.
     stalled: bool,
     /// Whether a script keeps the server busy.
     server_is: ServerIs,
-    /// Why the next command is not passed on, if that depends on it.
+    /// Why the next command is not forwarded, if that depends on `server_is`.
     doubt: Option<Doubt>,
-    /// The next command has been answered: nothing of it is passed on.
+    /// Whether the proxy has answered the next command, which is therefore dropped.
     skips: bool,
-    /// In which commands' answers the server itself speaks.
+    /// The commands whose replies come from the server itself, and not from a script or module.
     server: Option<Arc<ServerCommands>>,
-    /// What was asked of the server since that was last taken.
+    /// The kinds of the commands that were sent since the last `take_asked`.
     asked: Vec<Asked>,
     /// Whether the client has ever asked for messages.
     has_subscribed: bool,
-    /// Whether a command that changes functions was passed on since that was last taken.
+    /// Whether a command that changes functions was forwarded since the last `take_function_change`.
     changes_functions: bool,
 }
 
 impl Requests {
-    /// The request path of a new connection.
+    /// Creates the request path of a new connection.
     pub fn new(peers: Peers, marker_prefix: Arc<str>) -> Self {
         let scanner = RequestScanner::new();
         Requests {
@@ -169,30 +169,31 @@ impl Requests {
         }
     }
 
-    /// In which commands' answers the server itself speaks; before that is known, in none's.
+    /// Sets the commands whose replies come from the server itself. Until then, no command counts as one of them.
     pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
         self.server = commands;
     }
 
-    /// Whether that is known.
+    /// Whether the server's commands are known.
     pub fn knows_server(&self) -> bool {
         self.server.is_some()
     }
 
-    /// What was asked of the server since this was last called, `None` when answers don't tell any more what they are to.
+    /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
+    /// commands.
     pub fn take_asked(&mut self) -> Option<impl Iterator<Item = Asked>> {
         let asked = self.asked.drain(..);
         (!self.uncountable).then_some(asked)
     }
 
-    /// The client said this on an earlier connection, and it was said again on this one.
+    /// Records a command that the client sent on an earlier connection, and that the proxy repeated on this one.
     pub(super) fn has_said(&mut self, head: &RequestHead) {
         self.follow(head);
         self.ties.passed(head, false, true);
     }
 
-    /// The same, of a client that comes from a shared connection, with the command `first` if its bytes are still in
-    /// `scanner`, and may go back there.
+    /// Continues the requests of a client that comes from a shared connection and may return there. `first` is its next command, whose
+    /// bytes are still in `scanner`.
     pub(super) fn moved(
         self,
         scanner: RequestScanner,
@@ -209,17 +210,17 @@ impl Requests {
         }
     }
 
-    /// What the client has said about itself, and whether it may speak another version of RESP than when it came.
+    /// Returns the client's names, and whether it may have changed its RESP version.
     pub(super) fn into_names(self) -> (Names, bool) {
         (self.names, self.ties.said_hello())
     }
 
-    /// Whether there is something to pass on although nothing was read yet.
+    /// Whether a command is waiting to be forwarded, even without new input.
     pub(super) fn has_pending(&self) -> bool {
         self.first.is_some()
     }
 
-    /// From now on commands that may write are not passed on; or again are.
+    /// Holds back the commands that may write. `None` lets them pass again.
     pub fn hold_writes(&mut self, writes: Option<Arc<Writes>>) {
         self.held = writes;
     }
@@ -229,42 +230,42 @@ impl Requests {
         self.stalled
     }
 
-    /// Whether a script keeps the server busy. It refuses every other then; but a script might have said the same itself, had it
-    /// been executed. So none is passed on unless the server is free, and the refusal is certain.
+    /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that ran could return the same
+    /// error. So scripts are forwarded only to a free server, and the proxy's own refusal is certain.
     pub fn server_is(&mut self, server_is: ServerIs) {
         self.server_is = server_is;
     }
 
-    /// Why the next command is not passed on, if that depends on whether the server is busy.
+    /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
     pub fn doubt(&self) -> Option<Doubt> {
         self.doubt
     }
 
-    /// The next command was refused.
+    /// Drops the next command, which the proxy has refused.
     pub fn refuse_next(&mut self) {
         self.skips = true;
         self.doubt = None;
     }
 
-    /// How many answers the client is owed in all, if it could go back to a shared connection once it has had them.
+    /// Returns the total number of replies that the client is owed, if it may return to a shared connection once it has them.
     pub(super) fn owes_before_leaving(&self) -> Option<u64> {
         let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
         (self.plain.is_some() && quiet && self.ties.are_loose()).then_some(self.commands)
     }
 
-    /// How many answers the client is owed for whole commands, `None` while that can't be told: when it listens to channels, for
-    /// one. `answers` is how many it was given.
+    /// Returns the number of replies that the client is owed for whole commands. `answers` is the number that it has received. Returns
+    /// `None` while that is unknown, for example for a subscriber.
     pub(super) fn owes(&self, answers: u64) -> Option<u64> {
         let blocked = self.paused.is_some() || answers < self.waits_until;
         (!self.uncountable && !blocked).then_some(self.whole)
     }
 
-    /// Whether a blocking command is unanswered after `answers` answers.
+    /// Whether a blocking command is unanswered after `answers` replies.
     pub(super) fn is_blocked(&self, answers: u64) -> bool {
         answers < self.waits_until
     }
 
-    /// Whether the server has executed every command after `answers` answers.
+    /// Whether the server has executed every command after `answers` replies.
     pub(super) fn is_settled(&self, answers: u64) -> bool {
         !self.uncountable && self.multi.is_none() && answers >= self.commands
     }
@@ -273,27 +274,26 @@ impl Requests {
         self.has_subscribed
     }
 
-    /// Whether a command that changes functions was passed on since the last call.
+    /// Whether a command that changes functions was forwarded since the last call.
     pub(super) fn take_function_change(&mut self) -> bool {
         std::mem::take(&mut self.changes_functions)
     }
 
-    /// Whether something goes to the server when a pause is over, whatever the client sends.
+    /// Whether a WAIT is sent when its pause ends, even without new input.
     pub fn is_paused(&self) -> bool {
         self.paused.is_some()
     }
 
-    /// Takes from `input` what can be decided and puts what the server gets behind what is in `output`. Stops
-    /// when `output` has `output_bytes_max`, so that a client that sends faster than its server reads is not
-    /// copied without bound. Returns nothing more after an [`Offence`]. After a pause it is to be called again when
-    /// that is over, and not before.
+    /// Takes the commands that can be decided from `input`, and appends the server's bytes to `output`. It stops when `output` has
+    /// `output_bytes_max`, which bounds the memory for a client that sends faster than the server reads. It forwards nothing after an
+    /// [`Offence`]. If it returns a pause, call it again when the pause is over, and not before.
     pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
         let mut passed = Passed::default();
         (self.stalled, self.doubt) = (false, None);
         if let Some(wait) = self.paused.take() {
             wait.encode(output);
         }
-        // The first bytes of a command come with its head and wait in the scanner: they are always taken.
+        // The first bytes of a command arrive with its head and wait in the scanner, so they are always taken.
         while !self.failed && self.paused.is_none() {
             if !self.body_due && (passed.asked || output.len() >= output_bytes_max) {
                 break;
@@ -333,7 +333,7 @@ impl Requests {
                     }
                     if let Some(plain) = &self.plain {
                         let fit = plain.fit(&head);
-                        // One that the server does not know leaves nothing either; libraries try SETINFO on every server.
+                        // Libraries try SETINFO on every server. It sets no state on a server that does not know it.
                         let tries =
                             head.is(0, "client") && head.is(1, "setinfo") && !plain.knows("client|setinfo");
                         let remembers = fit == Fit::Names && self.ties.is_executed();
@@ -355,7 +355,7 @@ impl Requests {
                         }
                         Verdict::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
                         Verdict::Answer(wait) => {
-                            // By a script of the proxy's own, which says nothing but what was asked for.
+                            // The proxy's own script answers it, and returns only the fixed reply.
                             self.ask_instead(Asked::Command);
                             passed.pause = wait.pause;
                             match wait.pause {
@@ -366,7 +366,7 @@ impl Requests {
                         }
                         Verdict::Pause(asked, _) if self.multi.is_none() => {
                             let marker = format!("{}{}", self.marker_prefix, asked.code());
-                            // It is let do what the client asks for, by its users' rights, and answered with its name.
+                            // This command needs the same permissions as a pause, and its error repeats the marker.
                             encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
                             self.ask_instead(Asked::Command);
                             passed.markers += 1;
@@ -384,7 +384,7 @@ impl Requests {
                         self.whole = self.commands;
                     }
                     if let Route::ForwardUnlessSetRepl(code) = self.route {
-                        // However it is cut, as much of it decides.
+                        // The same number of bytes decides, however the command is split.
                         self.undecided.extend_from_slice(&bytes);
                         if !last && self.undecided.len() < REQUEST_HOLD_BYTES_MAX {
                             continue;
@@ -412,8 +412,8 @@ impl Requests {
         passed
     }
 
-    /// Why this command is not to be passed on: a busy server's refusal could not be told from what it may answer itself, as a script does, or
-    /// MONITOR, which may be answered any number of times.
+    /// Returns why this command must not be forwarded now. That is the case if a busy server's refusal could be confused with the command's
+    /// own replies. A script can return any reply, and MONITOR any number of them.
     fn doubt_of(&self, head: &RequestHead) -> Option<Doubt> {
         let doubt = match self.server_is {
             ServerIs::Free => return None,
@@ -428,7 +428,7 @@ impl Requests {
         is_doubtful.then_some(doubt)
     }
 
-    /// Takes note of an answer from which something is to be left out, and asks for more than the client does if need be.
+    /// Records a reply that must be redacted, and asks the server for more than the client did if necessary.
     fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
         let ends_multi = head.is(0, "exec") && !self.queued.1.is_empty();
         let redacted = if ends_multi {
@@ -457,7 +457,7 @@ impl Requests {
         Route::Drop
     }
 
-    /// Whether a command is not to be passed on now.
+    /// Whether a write pause holds this command back.
     fn is_held(&self, head: &RequestHead) -> bool {
         let Some(writes) = &self.held else {
             return false;
@@ -465,7 +465,8 @@ impl Requests {
         writes.may_write(head) || (head.is(0, "exec") && self.multi == Some(true))
     }
 
-    /// Takes note of what is queued in a transaction. What may write is known only while it is held.
+    /// Tracks the commands that are queued in a transaction. The table of writes is known only during a pause, so otherwise every command
+    /// counts as a write.
     fn follow(&mut self, head: &RequestHead) {
         let is = |word: &str| head.is(0, word);
         if is("multi") && head.arg_count == 1 {
@@ -476,13 +477,13 @@ impl Requests {
         } else if is("exec") || is("discard") || is("reset") {
             self.multi = None;
         } else if let Some(may_write) = &mut self.multi {
-            // This one is never queued.
+            // WATCH is never queued.
             self.queued.0 += usize::from(!is("watch"));
             *may_write |= self.held.as_ref().is_none_or(|writes| writes.may_write(head));
         }
     }
 
-    /// The server is asked something else than what the client asked last.
+    /// Records that the server gets another command in place of the client's last one.
     fn ask_instead(&mut self, asked: Asked) {
         if let Some(last) = self.asked.last_mut() {
             *last = asked;
@@ -510,8 +511,8 @@ impl Requests {
     }
 }
 
-/// Puts the shortest bytes that make a server answer with `error`, at the beginning of a command. The client's
-/// own would do, if the server were as strict as our scanner is.
+/// Appends the shortest bytes that make a server reply with `error` at the start of a command. The client's own bytes would do if the
+/// server were as strict as the proxy's scanner.
 fn provoke(error: RequestError, output: &mut BytesMut) {
     let endless = |begin: &[u8], output: &mut BytesMut| {
         output.put_slice(begin);
@@ -522,7 +523,7 @@ fn provoke(error: RequestError, output: &mut BytesMut) {
         RequestError::InvalidBulkLength => output.put_slice(b"*1\r\n$x\r\n"),
         RequestError::ExpectedDollar(got) => {
             output.put_slice(b"*1\r\n");
-            // A server looks for the line's end with a search that a NUL stops.
+            // A NUL stops the server's search for the end of the line.
             output.put_u8(if got == 0 { b'.' } else { got });
             output.put_slice(b"\r\n");
         }

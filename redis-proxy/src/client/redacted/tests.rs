@@ -1,7 +1,7 @@
 use super::*;
 use redoubt_resp::stream::encode_command;
 
-/// The proxy's own connections: a fence's, the one that clients share, and capture's.
+/// Registers three connections of the proxy: one for barriers, a shared one and the capture link.
 fn peers() -> (Peers, [super::super::peers::Registered; 3]) {
     let peers = Peers::default();
     let own = |id: u64, purpose| {
@@ -24,7 +24,7 @@ fn head(line: &str) -> RequestHead {
     RequestHead::whole(&Bytes::from(format!("{line}\r\n"))).unwrap()
 }
 
-/// What is shown of the answer to `line`, however it is cut, between others.
+/// Returns the redacted `answer` to `line`. It arrives between other replies, and is split in several ways.
 fn shown(line: &str, answer: &str) -> String {
     let (peers, _own) = peers();
     let all = format!(":1\r\n{answer}>2\r\n+a\r\n+b\r\n:2\r\n");

@@ -17,7 +17,7 @@ pub(super) fn changes_functions(head: &RequestHead) -> bool {
             .any(|name| head.is(1, name))
 }
 
-/// Whether a client is going to hear of changes to what it has read.
+/// Whether the command makes the client receive invalidations.
 pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
     let to_channel = || {
         head.args
@@ -30,11 +30,11 @@ pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
 
 /// How a command is answered.
 pub(super) enum Answering {
-    /// Once, when the server comes to it.
+    /// Once, when the server executes it.
     AtOnce,
-    /// Once, when something has happened.
+    /// Once, possibly after blocking.
     MayWait,
-    /// Not once.
+    /// Never, or several times.
     Otherwise,
 }
 
@@ -67,7 +67,7 @@ pub(super) fn answering(head: &RequestHead) -> Answering {
         () if WAIT.iter().any(is) => Answering::MayWait,
         () if OTHERWISE.iter().any(is) => Answering::Otherwise,
         () if is(&"client") && head.is(1, "reply") => Answering::Otherwise,
-        // A debugger answers in its own way.
+        // The debugger has its own protocol.
         () if is(&"script") && head.is(1, "debug") => Answering::Otherwise,
         () => Answering::AtOnce,
     }

@@ -20,7 +20,7 @@ fn marker(code: u8) -> Vec<u8> {
     command(&[format!("{PREFIX}{code:02}").as_bytes()])
 }
 
-/// Passes `bytes` in pieces of `cut` and returns what the server gets, with the sums of what was told.
+/// Passes `bytes` in pieces of `cut`. Returns the server's bytes and the sum of the events.
 fn pass_cut(bytes: &[u8], cut: usize, bound: usize) -> (Vec<u8>, Passed) {
     let mut requests = requests();
     let (mut input, mut sent, mut sum) = (BytesMut::new(), Vec::new(), Passed::default());
@@ -215,7 +215,7 @@ proptest! {
     }
 }
 
-/// What the server gets of `bytes`, while commands that may write are held or not.
+/// Returns the server's bytes for `bytes`. `held` says whether writes are held back.
 fn pass_held(requests: &mut Requests, bytes: &[u8], held: bool) -> (Vec<u8>, Passed) {
     let (mut input, mut output) = (BytesMut::from(bytes), BytesMut::new());
     requests.hold_writes(held.then(|| Arc::new(Writes::of(&Value::Array(Vec::new())))));
@@ -263,7 +263,7 @@ fn what_is_held_waits_with_all_behind_it_and_reads_before_it_pass() {
     assert!(sent.is_empty() && requests.is_stalled());
     let (sent, _) = pass_held(&mut requests, &get, false);
     assert!(sent == [&eval[..], &get].concat() && !requests.is_stalled());
-    // An EXEC waits if something was queued that may write.
+    // An EXEC waits if a queued command may write.
     let multi = [&command(&[b"MULTI"])[..], &eval].concat();
     pass_held(&mut requests, &multi, false);
     let exec = command(&[b"EXEC"]);

@@ -1,23 +1,23 @@
-//! How many commands of one client may be on their way at once.
+//! Limits how many commands of one shared client may be in flight.
 //!
-//! Decides by what its last answers were like, since an answer's size is only known when it is there, and all of it has to be
-//! kept until its flight's fence is answered: few at first, more with each small answer, fewer again once they get larger.
-//! Must not know a client.
+//! A reply's size is unknown until it arrives, and the whole reply must be kept until its pipeline batch's barrier is answered. So the
+//! limit follows the client's recent replies. It starts low, grows with each small reply, and shrinks when replies get larger. This module
+//! must not know a client.
 
 use redoubt_types::limits::{
     CLIENT_HELD_BYTES_MAX, GUEST_ANSWER_BYTES_MAX, GUEST_UNANSWERED_FIRST, GUEST_UNANSWERED_MAX,
 };
 
-/// A large answer is forgotten to this part with each further one.
+/// Each further reply reduces the remembered largest size by one part in this many.
 const FORGET: usize = 16;
 
 /// One client's allowance.
 #[derive(Debug)]
 pub(super) struct Allowance {
     window: usize,
-    /// Bytes of the largest of its last answers, or somewhat less when that is a while ago.
+    /// The size of the largest recent reply. It decays with each later reply.
     largest: usize,
-    /// Bytes of the answer that is coming in.
+    /// The size so far of the incoming reply.
     current: usize,
 }
 
@@ -32,7 +32,7 @@ impl Default for Allowance {
 }
 
 impl Allowance {
-    /// `bytes` more of an answer have come, and whether it ends with them.
+    /// Records `bytes` more of a reply. `ends` says whether they complete it.
     pub(super) fn received(&mut self, bytes: usize, ends: bool) {
         self.current += bytes;
         self.largest = self.largest.max(self.current);
@@ -44,18 +44,18 @@ impl Allowance {
         }
     }
 
-    /// Whether one more command may be sent, when `unanswered` are on their way and `kept` bytes wait to be written.
+    /// Whether one more command may be sent, when `unanswered` are in flight and `kept` bytes wait to be written.
     pub(super) fn has_room(&self, unanswered: usize, kept: usize) -> bool {
         let expected = unanswered.saturating_add(1).saturating_mul(self.largest);
         unanswered < self.window && kept.saturating_add(expected) < CLIENT_HELD_BYTES_MAX
     }
 
-    /// The size of the largest of its recent answers.
+    /// Returns the size of the largest recent reply.
     pub(super) fn largest(&self) -> usize {
         self.largest
     }
 
-    /// Whether its answers are too large to be kept until a whole flight's are there.
+    /// Whether the client's replies are too large to keep until a whole pipeline batch has arrived.
     pub(super) fn is_exceeded(&self) -> bool {
         self.largest > GUEST_ANSWER_BYTES_MAX
     }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     proptest! {
-        /// While answers are no larger than those before them, what is kept and what may come stays below the bound.
+        /// While replies don't grow, the kept and expected bytes stay below the limit.
         #[test]
         fn answers_like_those_before_stay_below_the_bound(
             sizes in prop::collection::vec(1usize..GUEST_ANSWER_BYTES_MAX, 1..200),

@@ -1,13 +1,13 @@
-//! The commands that are under way on a shared connection, and whose each answer is.
+//! Tracks the commands in flight on a shared connection, and matches each reply to its client.
 //!
-//! A server answers the commands of one connection in order, with one answer each. Only commands that keep to this may be sent
-//! here ([`super::plain`]). They go out in *flights*. A flight is one batch of this connection's [`Gate`], and its fence follows
-//! it on the same connection. This module decides nothing about release, and must not know a socket, a client or a clock.
+//! A server answers the commands of one connection in order, with one reply each. Only commands that keep to this may be sent here
+//! ([`super::plain`]). They go out in *pipeline batches*. Each is one batch of this connection's [`Gate`], and its barrier follows it on
+//! the same connection. This module decides nothing about release, and must not know a socket, a client or a clock.
 //!
-//! **If a server sent one answer too many**, every later answer would go to the wrong client. So a fence is two commands: `ECHO` of
-//! the flight's number, and `INFO`. The gate gets a fence point only if both were answered in their places, which no shift
-//! of the answers can achieve. An error in their place releases nothing, since a busy server refuses fences. Any other answer
-//! ends the connection, and nobody gets what came since the last fence ([`Flights::distrust`]).
+//! **If a server sent one reply too many**, every later reply would go to the wrong client. So a barrier here is two commands: `ECHO` of
+//! the batch's number, and `INFO`. The gate gets a barrier offset only if both replies are in their places, which is impossible after a
+//! shift. An error in their place releases nothing, but is allowed, since a busy server refuses barriers. Any other reply ends the
+//! connection, and the replies since the last barrier are discarded ([`Flights::distrust`]).
 
 use crate::hold::{
     Answered, Asked, BatchId, FenceWentBack, Gate, Horizon, Outbox, ReadKeys, Released, ReplyKind, Round,
@@ -23,26 +23,26 @@ use redoubt_resp::stream::encode_command;
 use redoubt_types::{BootTime, Offset};
 use std::collections::VecDeque;
 
-/// An answer to our own fence at most, bytes; `INFO replication` has about 600 and a line for each replica.
+/// The longest reply to a barrier. `INFO replication` has about 600 bytes, and a line for each replica.
 const FENCE_BYTES_MAX: usize = 1024 * 1024;
 
-/// A client's place: its key, and a number of its own, since keys are used again.
+/// Identifies a client by its key and a unique id, since keys are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot {
-    /// Where the worker keeps it.
+    /// The client's index in the worker.
     pub(super) key: usize,
-    /// No other client ever has it.
+    /// A number that no other client ever has.
     pub(super) id: u64,
 }
 
-/// What the server's next answer is.
+/// The server's next reply.
 #[derive(Debug)]
 enum Expected {
-    /// A client's, and the bytes that replace it, if any.
+    /// A client's reply, and the bytes that replace it, if any.
     Reply(Sent, Option<Bytes>),
-    /// That of the `ECHO` behind a flight.
+    /// The reply to the `ECHO` that ends a batch.
     Number(BatchId),
-    /// The fence behind it, and what had been passed on when it was asked for.
+    /// The reply to the batch's `INFO`, and the mark of what had been forwarded when it was sent.
     Fence(BatchId, Mark),
 }
 
@@ -52,37 +52,37 @@ struct Sent {
     slot: Slot,
     ticket: Ticket,
     asked: Asked,
-    /// It shows these keys and nothing else.
+    /// The keys that the command reads, if its reply shows nothing else.
     reads: Option<ReadKeys>,
 }
 
-/// What was received.
+/// An item that was received.
 #[derive(Debug)]
 pub(super) enum Arrived<'a> {
-    /// A piece of an answer.
+    /// A piece of a client's reply.
     Reply(Piece<'a>),
-    /// The answer to this flight's fence, and what had been passed on when it was asked for.
+    /// The reply to this batch's barrier, and the mark of what had been forwarded when the barrier was sent.
     Fence(BatchId, Value, Mark),
 }
 
-/// A piece of an answer.
+/// A piece of a client's reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
     sent: &'a Sent,
     received: BootTime,
-    /// Its bytes.
+    /// The piece's bytes.
     pub(super) bytes: &'a [u8],
-    /// Whether the answer ends with them.
+    /// Whether they complete the reply.
     pub(super) ends: bool,
 }
 
 impl Piece<'_> {
-    /// Whose it is.
+    /// Returns the client that the reply belongs to.
     pub(super) fn slot(&self) -> Slot {
         self.sent.slot
     }
 
-    /// Adds it to its client's outbox, and holds the answer once that is whole.
+    /// Adds the piece to its client's outbox, and holds the reply once it is complete.
     pub(super) fn put_in(&self, outbox: &mut Outbox) {
         outbox.receive(self.bytes, self.received);
         if !self.ends {
@@ -91,7 +91,7 @@ impl Piece<'_> {
         let (sent, answer) = (self.sent, outbox.incoming());
         let kind = ReplyKind {
             answered: Answered {
-                // There are no transactions here.
+                // A shared connection carries no MULTI.
                 reveals_nothing: sent.asked == Asked::NoData || is_certain_refusal(sent.asked, answer),
                 changes: true,
             },
@@ -102,42 +102,42 @@ impl Piece<'_> {
     }
 }
 
-/// Why a connection's answers can't be told apart any more.
+/// Why a connection's replies can no longer be matched to its commands.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OutOfStep {
-    /// They are no answers.
+    /// The bytes are not valid replies.
     #[error(transparent)]
     Malformed(#[from] ReplyError),
-    /// One more than was asked for.
+    /// A reply arrived that no command asked for.
     #[error("the server answers what nobody asked")]
     Unasked,
-    /// What stood in a fence's place can't be its answer.
+    /// The reply in a barrier's place can't belong to the barrier.
     #[error("a fence was answered with what is neither a fence nor an error")]
     NoFence,
 }
 
-/// The state of one shared connection. See the module.
+/// The pipeline batches of one shared connection, with their expected replies and their gate.
 #[derive(Debug)]
 pub(super) struct Flights {
     scanner: ReplyScanner,
     expected: VecDeque<Expected>,
-    /// What has come of an answer to our own.
+    /// The bytes so far of a reply to the proxy's own command.
     own: BytesMut,
-    /// The error in the place of the last number, until the fence behind it has come.
+    /// The error reply to the last `ECHO`, until the reply to its `INFO` has come.
     refused: Option<Value>,
     gate: Gate,
-    /// The clients that got answers in flights which are not released, oldest first.
+    /// The clients that got replies in unreleased batches, oldest first.
     waiting: VecDeque<(Ticket, Slot)>,
     /// Those of them whose reads may turn out to be clean.
     reading: VecDeque<(Ticket, Slot)>,
-    /// Fences that are not answered.
+    /// The number of unanswered barriers.
     fences_out: usize,
-    /// Fences that were answered, or lost with their connection.
+    /// The number of barriers that were answered, or lost with their connection.
     landed: u64,
 }
 
 impl Flights {
-    /// No flights yet, in a session with this horizon.
+    /// Creates the empty state, in a session with this horizon.
     pub(super) fn new(horizon: Horizon) -> Self {
         Flights {
             scanner: ReplyScanner::new(),
@@ -152,7 +152,7 @@ impl Flights {
         }
     }
 
-    /// A command of `slot` follows what was sent. `instead` stands in the place of its answer, if any.
+    /// Records that a command of `slot` is sent next. `instead`, if given, replaces its reply.
     pub(super) fn send(&mut self, slot: Slot, instead: Option<Bytes>) {
         let asked = if instead.is_some() {
             Asked::NoData
@@ -162,12 +162,12 @@ impl Flights {
         self.expect(slot, instead, None, asked);
     }
 
-    /// A command of `slot` follows that may be answered with anything: it runs a script.
+    /// Records that a script of `slot` is sent next. A script can return any reply.
     pub(super) fn send_script(&mut self, slot: Slot) {
         self.expect(slot, None, None, Asked::Anything);
     }
 
-    /// A command of `slot` that reads these keys, and shows nothing else, follows what was sent.
+    /// Records that a read of `slot` is sent next, whose reply shows only `keys`.
     pub(super) fn send_read(&mut self, slot: Slot, keys: ReadKeys) {
         self.expect(slot, None, Some(keys), Asked::Command);
     }
@@ -182,8 +182,7 @@ impl Flights {
         self.expected.push_back(Expected::Reply(sent, instead));
     }
 
-    /// Ends the flight: the commands of its fence, which follow what was sent, are put behind `output`. One without other
-    /// commands asks again for those before it.
+    /// Ends the batch, and appends the commands of its barrier to `output`. An empty batch repeats the barrier for the earlier ones.
     pub(super) fn seal(&mut self, asked: Mark, output: &mut BytesMut) -> BatchId {
         let id = self.gate.seal_now();
         encode_command(&[b"ECHO", number_of(id).as_bytes()], output);
@@ -194,25 +193,25 @@ impl Flights {
         id
     }
 
-    /// Fences that are not answered: flights in the air.
+    /// Returns the number of batches in flight, whose barriers are unanswered.
     pub(super) fn in_the_air(&self) -> usize {
         self.fences_out
     }
 
-    /// How many flights are no longer in the air.
+    /// Returns the number of completed batches.
     pub(super) fn landed(&self) -> u64 {
         self.landed
     }
 
-    /// Whether a flight has landed and has no fence point.
+    /// Whether a completed batch has no barrier offset.
     pub(super) fn wants_fence(&self) -> bool {
         self.gate.fenced_end().get() < self.landed
     }
 
-    /// Takes what the server sent, received by `now`.
+    /// Processes the server's bytes, which were received by `now`.
     ///
     /// # Errors
-    /// When it can't be told whose they are: what of the last flights has no fence point is not to be trusted either.
+    /// When the replies can't be matched to commands. Earlier replies that have no barrier offset can't be trusted then either.
     pub(super) fn received(
         &mut self,
         mut bytes: &[u8],
@@ -225,7 +224,7 @@ impl Flights {
             bytes = rest;
             let ends = frame.is_some();
             if frame.is_some_and(|f| f.is_push()) {
-                // It answers nothing, and nobody who could be meant shares a connection.
+                // A push answers no command, and no shared client asks for pushes.
                 return Err(OutOfStep::Unasked);
             }
             match self.expected.front() {
@@ -284,7 +283,7 @@ impl Flights {
         Ok(())
     }
 
-    /// The answer to a command of our own, of which `piece` has come, once it has come to its end.
+    /// Adds `piece` to the reply to the proxy's own command, and returns that reply once it is complete.
     fn own_answer(&mut self, piece: &[u8], ends: bool) -> Result<Option<Value>, OutOfStep> {
         self.own.extend_from_slice(piece);
         if self.own.len() > FENCE_BYTES_MAX {
@@ -298,7 +297,7 @@ impl Flights {
         Ok(Some(value))
     }
 
-    /// Passes the fence of flight `id` to the gate: see [`Gate::fenced`].
+    /// Passes the barrier of batch `id` to the gate: see [`Gate::fenced`].
     pub(super) fn fenced(
         &mut self,
         id: BatchId,
@@ -314,7 +313,7 @@ impl Flights {
         self.gate.follow(horizon, indexed_end, heard);
     }
 
-    /// What the gate has released.
+    /// Returns what the gate has released.
     pub(super) fn released(&self) -> Released {
         self.gate.released()
     }
@@ -335,7 +334,7 @@ impl Flights {
         self.reading.pop_front().map(|(_, slot)| slot)
     }
 
-    /// Whether a flight with answers is not released.
+    /// Whether a batch with replies is not released.
     pub(super) fn is_holding(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -347,13 +346,13 @@ impl Flights {
             .is_some_and(|(read, _)| read.batch() < self.gate.fenced_end())
     }
 
-    /// The clients that wait for flight `id` or an earlier one.
+    /// Returns the clients that wait for batch `id` or an earlier one.
     pub(super) fn slots_until(&self, id: BatchId) -> Vec<Slot> {
         let until = self.waiting.iter().take_while(|(ticket, _)| ticket.batch() <= id);
         until.map(|(_, slot)| *slot).collect()
     }
 
-    /// The connection is out of step. Returns the clients that got answers since the last fence: the caller MUST drop them.
+    /// Handles a connection that is out of step. Returns the clients that got replies since the last barrier. The caller MUST drop them.
     pub(super) fn distrust(&mut self) -> Vec<Slot> {
         let is_fenced = |(ticket, _): &(Ticket, Slot)| ticket.batch() < self.gate.fenced_end();
         self.reading.retain(is_fenced);
@@ -361,8 +360,8 @@ impl Flights {
         self.waiting.drain(fenced..).map(|(_, slot)| slot).collect()
     }
 
-    /// The connection is gone: nothing more arrives of what was sent. What was received still waits for a fence, which
-    /// another connection to the same process may give.
+    /// Records that the connection is gone, so no more replies arrive. The received replies still wait for a barrier, which another
+    /// connection to the same process may provide.
     pub(super) fn cut(&mut self) {
         self.scanner = ReplyScanner::new();
         self.expected.clear();
@@ -372,7 +371,7 @@ impl Flights {
     }
 }
 
-/// What `ECHO` says of a flight. It ends with the word by which MONITOR leaves it out.
+/// Returns the argument of a batch's `ECHO`. It ends with the word that hides it from MONITOR.
 fn number_of(id: BatchId) -> String {
     format!("{} redoubt", id.get())
 }

@@ -1,8 +1,7 @@
-//! One client of a shared connection.
+//! Decides which bytes of one shared client may go to the shared connection.
 //!
-//! Decides what of its bytes may go there: whole plain commands as they were sent, a stand-in for those that are answered
-//! by the proxy. Promises that nothing else does: no byte of a command that is not complete, none that a server could read
-//! in another way. Must not know the other clients.
+//! Only two things go there: whole plain commands, unchanged, and a stand-in for each command that the proxy answers. No byte of an
+//! incomplete command does, and nothing that a server could parse differently. This module must not know the other clients.
 
 use super::allowance::Allowance;
 use super::flights::{Piece, Slot};
@@ -23,75 +22,74 @@ use redoubt_types::BootTime;
 use std::sync::Arc;
 use std::task::Waker;
 
-/// What goes to the server in the place of a command that the proxy answers: it has one answer, whose place is taken,
-/// and MONITOR does not show it.
+/// Replaces a command that the proxy answers. It has one reply, which the proxy replaces, and MONITOR does not show it.
 const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
 
-/// What becomes of a client when it has had all its answers.
+/// What happens to a client once it has all its replies.
 #[derive(Debug)]
 pub(super) enum Then {
-    /// It goes on.
+    /// It stays on the shared connection.
     Stays,
-    /// It has said that it ends, or must.
+    /// It is closed, after QUIT or an error.
     Ends,
-    /// It needs a connection of its own: for this command, whose bytes its scanner still has, or for what it gets.
+    /// It moves to a dedicated connection. The cause is this command, whose bytes are still in its scanner, or else its large replies.
     Moves(Option<RequestHead>),
 }
 
-/// What came of a client's bytes.
+/// The result of scanning a client's bytes.
 #[derive(Debug)]
 pub(super) enum Taken {
-    /// A command for the server, what stands in the place of its answer, if anything, and whether it may be answered with
-    /// anything, since it runs a script.
+    /// A command for the server, the replacement for its reply, if any, and whether it runs a script.
     Command(Bytes, Option<Bytes>, bool),
-    /// A command for the server that reads these keys, and shows nothing else.
+    /// A read for the server, whose reply shows only these keys.
     Read(Bytes, ReadKeys),
     /// More bytes are needed.
     Incomplete,
-    /// No more is taken of it: see [`Guest::then`].
+    /// The client sends no more commands here: see [`Guest::then`].
     Stopped,
 }
 
-/// A client.
+/// A shared client.
 pub(super) struct Guest {
-    /// Its place.
+    /// The client's identity in the worker.
     pub(super) slot: Slot,
-    /// Its connection.
+    /// The connection to the client.
     pub(super) conn: Box<dyn Conn>,
-    /// Where it connected from.
+    /// The client's address.
     pub(super) peer: String,
-    /// Its waker.
+    /// The client's waker.
     pub(super) signal: Arc<Signal>,
-    /// What it has sent that was not taken.
+    /// Input that is not yet scanned.
     pub(super) input: BytesMut,
-    /// What it is to get.
+    /// The client's replies.
     pub(super) outbox: Outbox,
-    /// Commands without an answer.
+    /// The number of commands without a reply.
     pub(super) unanswered: usize,
-    /// How many there may be.
+    /// The limit for `unanswered`.
     pub(super) allowance: Allowance,
-    /// Whether it was not read because there may be no more of them for now.
+    /// Whether the client was not read because it has reached that limit.
     pub(super) is_full: bool,
-    /// A command whose body its scanner still has: read ahead, and not judged yet.
+    /// The next command, if it was scanned ahead. Its body is still in the scanner.
     pub(super) next: Option<RequestHead>,
-    /// What becomes of it.
+    /// What happens once the client has all its replies.
     pub(super) then: Then,
-    /// Whether it is listed as one that has to wait with what it sends.
+    /// Whether the client is on the list of clients that must wait to send.
     pub(super) deferred: bool,
-    /// Since when what it has sent waits for the server, or for its turn.
+    /// When the client's input began to wait for the server, or for its turn.
     pub(super) waits_since: Option<BootTime>,
-    /// When what it has sent was read, while a script keeps the server busy.
+    /// When the client's input was read, while a script keeps the server busy.
     pub(super) heard_at: Option<BootTime>,
-    /// What it has said about itself.
+    /// The names that the client has set for itself.
     pub(super) names: Names,
-    /// Its count among all clients.
+    /// The client's place under the limit for all clients.
     pub(super) permit: Permit,
-    /// Reads its commands.
+    /// Scans the client's commands.
     pub(super) scanner: RequestScanner,
 }
 
 impl Guest {
-    /// The next of what it has sent. What it reads is told if `keyed` knows; what is `held` does not share a connection.
+    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write that is `held` moves the client to a
+    /// dedicated connection.
     pub(super) fn take(
         &mut self,
         plain: &Plain,
@@ -145,8 +143,8 @@ impl Guest {
         }
     }
 
-    /// Refuses what it has sent in the words of a busy server, which gets nothing of it. Returned is why it goes no further. MUST
-    /// only be called when everything before is answered.
+    /// Refuses the client's commands with a busy server's error, and sends none of them. Returns why it stopped. All earlier commands MUST
+    /// be answered.
     pub(super) fn refuse(&mut self, plain: &Plain, says: &str) -> Taken {
         while matches!(self.then, Then::Stays) && !self.is_choked() {
             let head = match self.next_head() {
@@ -163,7 +161,7 @@ impl Guest {
                 self.then = Then::Moves(Some(head));
                 break;
             }
-            // It is whole: one of which there is only a part needs a connection of its own.
+            // The command is whole, since a partial one needs a dedicated connection.
             if !matches!(
                 self.scanner.next(&mut self.input),
                 Ok(Some(RequestEvent::Body { .. }))
@@ -180,13 +178,12 @@ impl Guest {
         Taken::Stopped
     }
 
-    /// Looks at what it says next without taking it. One whose next command needs a connection of its own is not kept
-    /// waiting by others who have the shared one.
+    /// Examines the next command without taking it. A client that needs a dedicated connection then does not wait for the shared one.
     pub(super) fn look(&mut self, plain: &Plain) {
         if !matches!(self.then, Then::Stays) {
             return;
         }
-        // An error is found again when its turn comes.
+        // An error is found again when the command is taken.
         if let Ok(Some(head)) = self.next_head() {
             match self.fit(plain, &head) {
                 Fit::Needs => self.then = Then::Moves(Some(head)),
@@ -213,14 +210,14 @@ impl Guest {
         }
         match self.scanner.next(&mut self.input)? {
             Some(RequestEvent::Head(head)) => Ok(Some(head)),
-            // A body follows its head, which is never left without it.
+            // A body follows its head, and the two are always taken together.
             Some(RequestEvent::Body { .. }) | None => Ok(None),
         }
     }
 
-    /// What the command asks for whose body the scanner has.
+    /// Returns what the command needs from its connection. Its body is in the scanner.
     fn fit(&self, plain: &Plain, head: &RequestHead) -> Fit {
-        // An inline command could be read in two ways; of a large one only a part is there.
+        // An inline command could be parsed in two ways, and only part of a large command has arrived.
         if self.scanner.holds_whole_multibulk() {
             plain.fit(head)
         } else {
@@ -228,18 +225,18 @@ impl Guest {
         }
     }
 
-    /// Takes in a piece of an answer.
+    /// Receives a piece of a reply.
     pub(super) fn receive(&mut self, piece: Piece<'_>) {
         piece.put_in(&mut self.outbox);
         self.unanswered -= usize::from(piece.ends);
         self.allowance.received(piece.bytes.len(), piece.ends);
         if self.allowance.is_exceeded() && matches!(self.then, Then::Stays) {
-            // Where the server is read no faster than the client takes it.
+            // On a dedicated connection, the server is read no faster than the client takes its replies.
             self.then = Then::Moves(None);
         }
     }
 
-    /// Charges its replies to the memory budget.
+    /// Charges the client's replies to the memory budget.
     pub(super) fn update_charge(&mut self, env: &Env) {
         let waker = || Waker::from(Arc::clone(&self.signal));
         self.permit
@@ -247,29 +244,29 @@ impl Guest {
             .set(&self.outbox, self.allowance.largest(), env, waker);
     }
 
-    /// Whether one more of its commands may be sent.
+    /// Whether one more of the client's commands may be sent.
     pub(super) fn has_room(&self) -> bool {
         self.allowance.has_room(self.unanswered, self.outbox.len())
     }
 
-    /// Whether it is owed so much that nothing more of it is read before it takes some of that.
+    /// Whether the client must take some of its replies before it is read again.
     pub(super) fn is_choked(&self) -> bool {
         !self.allowance.has_room(0, self.outbox.len())
     }
 
-    /// Whether it says nothing, and nothing is under way for it.
+    /// Whether the client has no pending input, commands or replies.
     pub(super) fn is_idle(&self) -> bool {
         let quiet = self.unanswered == 0 && self.outbox.is_empty();
         quiet && self.input.is_empty() && self.next.is_none() && self.scanner.at_boundary()
     }
 
-    /// Whether nothing stands in the way of what becomes of it.
+    /// Whether the client can now be closed or moved, as `then` says.
     pub(super) fn may_go(&self) -> bool {
         self.unanswered == 0
             && match self.then {
                 Then::Stays => false,
                 Then::Ends => self.outbox.is_empty(),
-                // It takes along what it has not taken yet.
+                // The client takes its released replies along.
                 Then::Moves(_) => !self.outbox.has_held(),
             }
     }

@@ -1,8 +1,8 @@
-//! The connection that clients share: made, proven, and made again when it is lost.
+//! Opens and proves the shared connection, and opens it again when it is lost.
 //!
-//! Decides whether there is anything to share: the connection has the server's default user, as one has that did not
-//! authenticate, so that no client may do on it what it might not on one of its own. Where that user can't give a fence,
-//! since it wants a password or may not ask, nothing is shared.
+//! The connection uses the server's default user, like any connection that has not logged in. So a client can do nothing there that it
+//! could not do on a dedicated connection. If that user can't send barriers, because it needs a password or lacks the permission, no client
+//! shares.
 
 use super::plain::Plain;
 use crate::client::peers::SHARED_NAME;
@@ -20,41 +20,41 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// What `ECHO` is asked at first, to see whether it may be. It ends with the word by which MONITOR leaves it out.
+/// The argument of a first `ECHO`, which tests the permission. It ends with the word that hides it from MONITOR.
 const TRIED: &[u8] = b"shared redoubt";
 
-/// A connection that was just made, and what its server says of its commands.
+/// A new connection, with the server's command tables.
 pub(super) struct Made {
-    /// The connection; nothing is under way on it.
+    /// The connection, which is idle.
     pub(super) conn: Box<dyn Conn>,
-    /// Which commands may use it.
+    /// The commands that may use it.
     pub(super) plain: Arc<Plain>,
-    /// Which commands name all the keys that they touch.
+    /// The commands that name all the keys that they touch.
     pub(super) keyed: Keyed,
 }
 
 type Making = Pin<Box<dyn Future<Output = Option<Made>> + Send>>;
 
-/// The connection, or the making of it.
+/// The state of the shared connection.
 pub(super) enum Link {
-    /// Nobody has needed it yet.
+    /// No client has needed it yet.
     Unasked,
-    /// It is being made, however often that fails.
+    /// It is being opened, with unlimited retries.
     Making(Making),
-    /// It is there.
+    /// It is open.
     Up(Box<dyn Conn>),
-    /// It takes nothing more; what it has brought is still to be read.
+    /// It can't be written to, and its remaining replies must still be read.
     Closing(Box<dyn Conn>),
 }
 
 impl Link {
-    /// Begins to make a connection to the session's server that speaks `protocol`.
+    /// Starts opening a connection to the session's server, with the RESP version `protocol`.
     pub(super) fn make(session: Arc<Session>, protocol: Protocol, env: Env) -> Self {
         Link::Making(Box::pin(async move {
             loop {
                 match try_make(&session, protocol, &env).await {
                     Ok(made) => return Some(made),
-                    // That has ended the session.
+                    // This error has ended the session.
                     Err(ProveError::Changed(_)) => return None,
                     Err(error) => {
                         tracing::debug!(%error, "no connection for clients to share");
@@ -65,7 +65,7 @@ impl Link {
         }))
     }
 
-    /// Ready with what there is to know of a connection when it has just been made.
+    /// Becomes ready with the server's command tables when the connection has just been opened.
     pub(super) fn poll_made(&mut self, cx: &mut Context<'_>) -> Poll<(Arc<Plain>, Keyed)> {
         let Link::Making(making) = self else {
             return Poll::Pending;
@@ -82,7 +82,7 @@ impl Link {
         }
     }
 
-    /// The connection, if it is there.
+    /// Returns the connection, if it is open.
     pub(super) fn conn(&mut self) -> Option<&mut Box<dyn Conn>> {
         match self {
             Link::Up(conn) | Link::Closing(conn) => Some(conn),
@@ -90,12 +90,12 @@ impl Link {
         }
     }
 
-    /// Whether something may be sent.
+    /// Whether commands may be sent.
     pub(super) fn takes_more(&self) -> bool {
         matches!(self, Link::Up(_))
     }
 
-    /// It could not be written to.
+    /// Records that a write has failed.
     pub(super) fn stop_writing(&mut self) {
         let was = std::mem::replace(self, Link::Unasked);
         *self = match was {
@@ -114,10 +114,10 @@ async fn try_make(session: &Session, protocol: Protocol, env: &Env) -> Result<Ma
         control.reset(PROVE_DEADLINE).await?;
     }
     let questions: &[&[&[u8]]] = &[
-        // What a flight ends with.
+        // The two commands that end a pipeline batch.
         FENCE,
         &[b"ECHO", TRIED],
-        // What it carries is of many clients: not to be closed for what it takes of memory.
+        // The connection carries many clients, so the server must not evict it for its memory use.
         &[b"CLIENT", b"NO-EVICT", b"on"],
         &[b"CLIENT", b"SETNAME", SHARED_NAME.as_bytes()],
     ];
@@ -152,7 +152,7 @@ async fn try_make(session: &Session, protocol: Protocol, env: &Env) -> Result<Ma
     })
 }
 
-/// Whether the server does not do it for this user. Busy is not forbidden.
+/// Whether the error denies the command to this user. `BUSY` does not.
 fn forbids(error: &&str) -> bool {
     error.starts_with("NOAUTH") || error.starts_with("NOPERM")
 }

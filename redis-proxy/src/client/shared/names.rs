@@ -1,4 +1,4 @@
-//! What a client without a connection of its own has said about itself, to be said again on one.
+//! Remembers the names that a shared client has set, so that they can be restored on a dedicated connection.
 
 use bytes::Bytes;
 use redoubt_resp::request::RequestHead;
@@ -10,7 +10,7 @@ pub(in crate::client) struct Names {
 }
 
 impl Names {
-    /// Remembers such a command, all of which its head shows.
+    /// Remembers a `CLIENT SETNAME` or `SETINFO`. The head must show the whole command.
     pub(in crate::client) fn remember(&mut self, head: &RequestHead) {
         let kind = |args: &[Bytes]| {
             let words = if args.len() == 4 { 1..3 } else { 1..2 };
@@ -21,12 +21,12 @@ impl Names {
         };
         let new = kind(&head.args);
         self.commands.retain(|args| kind(args) != new);
-        // Apart from the buffer that they were read into, which is much larger.
+        // Copy the arguments, so that they don't keep the much larger read buffer alive.
         let args = head.args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         self.commands.push(args);
     }
 
-    /// Remembers a name that was given otherwise.
+    /// Remembers a name that another command set.
     pub(in crate::client) fn remember_name(&mut self, name: &[u8]) {
         let args = [&b"CLIENT"[..], b"SETNAME", name].map(Bytes::copy_from_slice);
         self.remember(&RequestHead {
@@ -35,7 +35,7 @@ impl Names {
         });
     }
 
-    /// The commands that say it all again.
+    /// Returns the commands that restore the names.
     pub(in crate::client) fn commands(&self) -> Vec<Vec<&[u8]>> {
         self.commands
             .iter()

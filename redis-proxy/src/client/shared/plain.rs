@@ -1,15 +1,15 @@
-//! Which commands may share a connection with those of other clients.
+//! Decides which commands may share a connection with other clients' commands.
 //!
-//! Decides by the server's own table of commands (`COMMAND`, asked when a session begins) and a command's head. *Plain* is
-//! a command that neither needs nor leaves state on its connection, never blocks it, and has exactly one answer. What is
-//! not known to be plain is not. Must not know a connection.
+//! It uses the server's command table (`COMMAND`, read when a session begins) and a command's head. A command is *plain* if it neither
+//! needs nor sets state on its connection, never blocks, and has exactly one reply. An unknown command is not plain. This module must not
+//! know a connection.
 
 use crate::client::protocol::is_plain_name;
 use crate::commands::{ByName, Command};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
-/// Plain although their flags don't show it: they touch data, or nothing at all.
+/// Commands that are plain although their flags don't show it. They touch only data, or nothing at all.
 const ALSO: &[&str] = &[
     "echo",
     "eval",
@@ -23,33 +23,33 @@ const ALSO: &[&str] = &[
     "spublish",
     "time",
 ];
-/// Flags of which a plain command has one.
+/// A plain command has one of these flags.
 const TOUCHES: &[&str] = &["readonly", "write"];
-/// Flags of which a plain command has none.
+/// A plain command has none of these flags.
 const UNFIT: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
 
-/// What a command asks of its connection.
+/// What a command needs from its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fit {
     /// Nothing.
     Plain,
-    /// To be remembered with the client's name, library or version.
+    /// The proxy must remember the client's name, library or version.
     Names,
-    /// The end.
+    /// The connection must close.
     Quits,
-    /// More: it needs one of its own.
+    /// A dedicated connection.
     Needs,
 }
 
 /// The server's commands.
 #[derive(Clone, Debug, Default)]
 pub struct Plain {
-    /// A command that has subcommands is here only with them.
+    /// A command that has subcommands is listed only through them.
     commands: ByName<Fit>,
 }
 
 impl Plain {
-    /// From the answer to `COMMAND`. What can't be read of it is not plain.
+    /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is not plain.
     pub fn of(answer: &Value) -> Self {
         let fit = |command: &Command<'_>| (!command.has_subcommands()).then(|| fit_of(command));
         Plain {
@@ -67,13 +67,13 @@ impl Plain {
         self.commands.has(name)
     }
 
-    /// What this command asks of its connection.
+    /// Returns what this command needs from its connection.
     pub fn fit(&self, head: &RequestHead) -> Fit {
         let subcommand = (head.arg_count > 1).then(|| head.arg(1));
         let fit = self.commands.get(head.name(), subcommand).unwrap_or(Fit::Needs);
         match fit {
             Fit::Names if !names_well(head) => Fit::Needs,
-            // The connection is in database 0, and stays there.
+            // A shared connection is always in database 0.
             Fit::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => Fit::Plain,
             Fit::Quits if head.arg_count != 1 => Fit::Needs,
             fit => fit,
@@ -93,7 +93,7 @@ fn fit_of(command: &Command<'_>) -> Fit {
     }
 }
 
-/// Whether a `CLIENT SETNAME` or `SETINFO` is one that every server takes: what one would refuse, it is to refuse itself.
+/// Whether every server accepts this `CLIENT SETNAME` or `SETINFO`. Any other form goes to the server, which may refuse it.
 fn names_well(head: &RequestHead) -> bool {
     let value = match () {
         () if head.is(1, "setname") && head.arg_count == 3 => head.arg(2),

@@ -1,14 +1,14 @@
-//! Which of a worker's clients have something to do.
+//! Lists the clients of a worker that are ready to be polled.
 //!
-//! One task serves many clients. Polling all of them at each wake-up would cost as much as there are clients, so each
-//! has a waker of its own, which puts its key on a list and wakes the task.
+//! One task serves many clients. Polling all of them at each wake-up would take time in proportion to their number. So each client has its
+//! own waker, which puts its key on a list and wakes the task.
 
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Wake, Waker};
 
-/// The list.
+/// The list of ready clients.
 #[derive(Debug, Default)]
 pub(super) struct Ready {
     keys: Mutex<Vec<usize>>,
@@ -24,19 +24,19 @@ pub(super) struct Signal {
 }
 
 impl Ready {
-    /// Has `waker` woken when a client is listed. To be called *before* [`Ready::take`].
+    /// Registers the task's waker. Call it *before* [`Ready::take`].
     pub(super) fn register(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
-    /// Moves the keys of those listed to `into`. Each must be handed to [`Signal::seen`] before the client is polled.
+    /// Moves the listed keys to `into`. Call [`Signal::seen`] for each client before polling it.
     pub(super) fn take(&self, into: &mut Vec<usize>) {
         into.append(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
 impl Signal {
-    /// A client that is to be looked at as soon as may be.
+    /// Creates a client's waker, and lists the client at once.
     pub(super) fn new(key: usize, ready: Arc<Ready>) -> Arc<Signal> {
         let signal = Arc::new(Signal {
             key,
@@ -47,7 +47,7 @@ impl Signal {
         signal
     }
 
-    /// It is looked at now: what happens from here on lists it again.
+    /// Records that the client is being polled. Any later wake-up lists it again.
     pub(super) fn seen(&self) {
         self.listed.store(false, Ordering::Release);
     }

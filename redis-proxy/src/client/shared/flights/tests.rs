@@ -18,7 +18,7 @@ fn slot(n: usize) -> Slot {
     Slot { key: n, id: n as u64 }
 }
 
-/// What a server sends for a fence.
+/// A server's reply to a barrier.
 static FENCE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let id = "0".repeat(39) + "1";
     let text = format!(
@@ -35,7 +35,7 @@ fn flights() -> Flights {
     Flights::new(Horizon::by_rounds(Offset::ZERO))
 }
 
-/// The clients that are to be served after this progress.
+/// Applies this progress, and returns the clients that have released replies.
 fn release(flights: &mut Flights, horizon: Horizon, indexed: Offset) -> Vec<Slot> {
     flights.follow(horizon, indexed, Round::default());
     std::iter::from_fn(|| flights.next_released()).collect()
@@ -51,7 +51,7 @@ fn deliver(flights: &mut Flights, bytes: &[u8], ms: u64, outboxes: &mut [Outbox]
     flights.received(bytes, at(ms), put).unwrap();
 }
 
-/// Calls `take` with a piece of the answer to a plain command.
+/// Calls `take` with a piece of the reply to a plain command.
 pub(in crate::client::shared) fn with_piece(
     ticket: Ticket,
     bytes: &[u8],
@@ -76,16 +76,16 @@ fn seal(flights: &mut Flights) -> BatchId {
     flights.seal(Mark::default(), &mut BytesMut::new())
 }
 
-/// What a server sends at the end of flight `n`.
+/// Returns the server's replies at the end of batch `n`.
 fn fence(n: u64) -> Vec<u8> {
     let number = format!("{n} redoubt");
     [format!("${}\r\n{number}\r\n", number.len()).as_bytes(), &FENCE].concat()
 }
 
-/// A client's key, the number of a flight, and bytes.
+/// A client's key, the number of a batch, and bytes.
 type Got = (usize, u64, Vec<u8>);
 
-/// Feeds `bytes` in pieces of `cut`; returns what each client got, with the flight, and the fences.
+/// Feeds `bytes` in pieces of `cut`. Returns each client's bytes with their batch, and the barriers.
 fn feed(flights: &mut Flights, bytes: &[u8], cut: usize) -> (Vec<Got>, Vec<BatchId>) {
     let (mut replies, mut fences) = (Vec::new(), Vec::new());
     for piece in bytes.chunks(cut) {
@@ -234,8 +234,8 @@ fn a_shift_that_errors_hide_from_one_fence_does_not_pass_the_next() {
     let mut flights = flights();
     (1..=2).for_each(|n| flights.send(slot(n), None));
     seal(&mut flights);
-    // The first client's command is answered three times, twice with errors, which stand where the second's answer and
-    // the flight's number should. What is left over looks like a fence.
+    // The first client's command gets extra replies. Two errors then take the places of the batch's number and its barrier. The bytes left
+    // over look like a barrier.
     let shifted = [b"+one\r\n+two\r\n-BUSY\r\n-BUSY\r\n", &fence(0)[..]].concat();
     let (_, fences) = feed(&mut flights, &shifted[..shifted.len() - fence(0).len()], 100);
     assert_eq!(fences.len(), 1, "it was refused");
@@ -375,8 +375,8 @@ fn h14_reads_are_of_the_present() {
 }
 
 proptest! {
-    /// Whatever the answers are and however they are cut, each client gets its own, whole and in order, and in the flight
-    /// in which it was asked for.
+    /// Each client gets its own replies, whole, in order and in the batch of their commands. This holds for any replies, however they are
+    /// split.
     #[test]
     fn each_client_gets_its_own_answers(
         flown in prop::collection::vec(prop::collection::vec((0usize..5, 0usize..40, any::<bool>()), 0..8), 1..8),

@@ -60,12 +60,12 @@ fn command(args: &[&[u8]]) -> Vec<u8> {
     out.to_vec()
 }
 
-/// What of `input`, fed in pieces of `cut`, goes to the server, and whether something else than an answer stands for it.
+/// Feeds `input` in pieces of `cut`. Returns each command for the server, and whether its reply is replaced.
 fn taken(input: &[u8], cut: usize) -> (Vec<(Bytes, bool)>, Then) {
     taken_after_looks(input, cut, false)
 }
 
-/// The same, with a look at what comes next before anything is taken, if `looks`.
+/// Like `taken`. If `looks`, it calls `look` before taking commands.
 fn taken_after_looks(input: &[u8], cut: usize, looks: bool) -> (Vec<(Bytes, bool)>, Then) {
     let (mut guest, plain, mut out) = (guest(), plain(), Vec::new());
     for piece in input.chunks(cut) {
@@ -80,7 +80,7 @@ fn taken_after_looks(input: &[u8], cut: usize, looks: bool) -> (Vec<(Bytes, bool
     (out, guest.then)
 }
 
-/// The arguments of `bytes`, if they are exactly one command, written as every server reads it.
+/// Returns the arguments of `bytes`, if they are exactly one command that every server parses alike.
 fn one_command(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
     fn header(bytes: &mut &[u8], kind: u8) -> Option<usize> {
         let end = bytes.windows(2).position(|w| w == b"\r\n")?;
@@ -196,7 +196,7 @@ fn who_gets_large_answers_moves_once_none_is_held_and_takes_the_rest_along() {
     assert_eq!(guest.outbox.take_released().len(), GUEST_ANSWER_BYTES_MAX + 6);
 }
 
-/// Commands, some of them plain, with something wrong here and there.
+/// Generates commands, some of them plain, with occasional corruption.
 fn hostile() -> impl Strategy<Value = Vec<u8>> {
     let arg = prop_oneof![
         Just(b"k".to_vec()),
@@ -234,8 +234,8 @@ fn hostile() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// Whatever a client sends, what goes to the connection that it shares with others is whole plain commands, which no
-    /// server could take for anything else; and it does not depend on how its bytes were cut.
+    /// Whatever a client sends, the shared connection gets only whole plain commands that no server could misread. The result does not
+    /// depend on how the bytes were split.
     #[test]
     fn a_hostile_neighbour_sends_nothing_but_whole_commands(input in hostile(), cut in 1usize..50) {
         let (out, _) = taken(&input, cut);

@@ -11,14 +11,14 @@ use openraft::raft::ClientWriteResult;
 use redoubt_types::limits::RPC_DEADLINE;
 use tokio::sync::oneshot;
 
-/// A proposal on its way; resolves when it was applied on this node.
+/// A pending proposal. It resolves when this node has applied the entry.
 pub struct Proposed(pub(super) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
 impl Proposed {
     /// Waits for the verdict.
     ///
     /// # Errors
-    /// When the entry may or may not be applied elsewhere.
+    /// When this node lost the proposal, for example with its leadership. The entry may still be applied elsewhere.
     pub async fn verdict(self) -> Result<Verdict, ProposeError> {
         match self.0.await {
             Ok(Ok(response)) => Ok(response.data),
@@ -30,10 +30,10 @@ impl Proposed {
 }
 
 impl Node {
-    /// Proposes a command. Proposals made one after the other reach the log in that order, or not at all.
+    /// Proposes a command. Successive proposals reach the log in order, or not at all.
     ///
     /// # Errors
-    /// When this node may not propose; nothing was proposed then.
+    /// When this node may not propose. Nothing was proposed in that case.
     pub async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
         if matches!(command, Command::Append(_)) {
             self.throttle().await;
@@ -56,16 +56,15 @@ impl Node {
         Ok(Proposed(verdict))
     }
 
-    /// Proposes a command that is decided by `decide` from the state that it will be proposed against, and
-    /// waits for its verdict.
+    /// Proposes the command that `decide` derives from the current state, and waits for its verdict.
     ///
     /// # Errors
-    /// `Ok(Err(_))` is `decide`'s own refusal; `Err(_)` as for [`Node::propose`] and [`Proposed::verdict`].
+    /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Node::propose`] and [`Proposed::verdict`].
     pub async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<Verdict, R>, ProposeError> {
-        // Before the decision, so that nothing waits between it and the proposal.
+        // Wake the group first, so that no wait comes between the decision and the proposal.
         self.wake().await;
         self.leading()?;
         let command = match decide(&self.state()) {

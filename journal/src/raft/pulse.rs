@@ -1,16 +1,17 @@
-//! How a named journal's Raft group does without timers and heartbeats of its own.
+//! Replaces the timers and heartbeats of a named journal's Raft group.
 //!
-//! openraft's ticker is off. Instead each node sends each other node one *beat* for all the journals that it leads, and gets one *echo*
-//! for each:
+//! openraft's ticker is off. Instead each node sends each other node one *group heartbeat* for all the journals that it leads, and gets one
+//! response per journal. The code calls them *beat* and *echo*.
 //!
-//! | what happens | what follows |
+//! | event | reaction |
 //! |---|---|
-//! | the echo says that the follower is level | nothing: neither side wakes openraft |
-//! | the follower lags, or follows another leader | the leader sends a real heartbeat |
-//! | a follower hears no beat and no entries | it stands for election (`election.rs`) |
-//! | the leader is to propose after a rest | it first sends a real heartbeat, without which openraft refuses |
+//! | the response says that the follower is up to date | none: neither side wakes openraft |
+//! | the follower lags, or follows another leader | the leader sends a Raft heartbeat |
+//! | a follower gets no group heartbeat and no entries | it stands for election (`election.rs`) |
+//! | an idle leader needs to propose | it first sends a Raft heartbeat, without which openraft refuses |
 //!
-//! Beats decide only *when* an election happens. No commit, read or lease rests on them, so a wrong beat costs time and never data.
+//! Group heartbeats decide only *when* an election happens. No commit, read or lease depends on them, so a wrong one costs time and never
+//! data.
 
 mod election;
 mod placement;
@@ -32,14 +33,14 @@ use std::time::Duration;
 
 type Metrics = RaftMetrics<TypeConfig>;
 
-/// How old a quorum's last answer may be when the leader proposes. openraft refuses from [`ELECTION_TIMEOUT_MAX`] on.
+/// The maximum age of a quorum's last response when the leader proposes. openraft refuses from [`ELECTION_TIMEOUT_MAX`] on.
 const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTBEAT_INTERVAL);
-/// How long a journal's upkeep goes on after the last change.
+/// How long a journal's upkeep continues after the last change.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
-/// Every how many beats the upkeep of a quiet journal runs all the same.
+/// The upkeep of a quiet journal still runs once per this many group heartbeats.
 const STIR_EVERY: u64 = 120;
 
-/// What a journal's upkeep depends on. Lease renewals change none of it.
+/// The values that a journal's upkeep depends on. Lease renewals change none of them.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Activity {
     tail: Offset,
@@ -50,13 +51,14 @@ struct Activity {
     is_disk_short: bool,
 }
 
-/// What a copy remembers from beat to beat.
+/// The state that a copy keeps between group heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     beats: u64,
-    /// When this copy began to take part, or last led.
+    /// When this copy started, or last led.
     follows_since: Option<BootTime>,
-    /// The term whose leadership it has handed over. It sends no beat then, so an election follows if the successor fails.
+    /// The term whose leadership this copy has handed over. It sends no more group heartbeats in that term, so an election follows if the
+    /// successor fails.
     pub(super) abdicated: Option<u64>,
     committed_end: u64,
     election: Option<ElectionTimer>,
@@ -75,7 +77,8 @@ fn is_settled(metrics: &Metrics) -> bool {
         && membership.log_id() == metrics.committed_membership_config.log_id()
 }
 
-/// Queues a trigger, unless the group's queue is full. That must not delay the other groups, and a later beat tries again.
+/// Queues a trigger, unless the group's queue is full. A full queue must not delay the other groups, and a later group heartbeat tries
+/// again.
 fn without_waiting(trigger: impl Future) {
     tokio::task::unconstrained(trigger).now_or_never();
 }
@@ -89,8 +92,8 @@ impl Node {
         metrics.state.is_leader() && self.pulse().abdicated != Some(metrics.current_term)
     }
 
-    /// Must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and beat. If it
-    /// stands for election, it takes one of `elections_left`.
+    /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and group
+    /// heartbeat. If it stands for election, it decrements `elections_left`.
     pub(crate) fn beat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
         let Ok(raft) = self.raft() else {
             return self.set_quiet(true);
@@ -100,7 +103,7 @@ impl Node {
         if self.sends_beats(&metrics) {
             let mut pulse = self.pulse();
             pulse.follows_since = Some(now);
-            // That of the previous beat: under load every follower lags by a moment.
+            // Send the commit of the previous tick, because under load every follower lags slightly.
             let committed_end = std::mem::replace(&mut pulse.committed_end, committed_end(&metrics));
             for (id, peer) in metrics
                 .membership_config
@@ -145,7 +148,7 @@ impl Node {
         before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
     }
 
-    /// Answers a leader's beat.
+    /// Responds to a leader's group heartbeat.
     pub(crate) fn echo(&self, beat: &v1::GroupBeat) -> v1::GroupEcho {
         let Some(raft) = self
             .raft()
@@ -171,7 +174,7 @@ impl Node {
         }
     }
 
-    /// Takes a follower's echo.
+    /// Handles a follower's response to a group heartbeat.
     pub(crate) fn echoed(&self, follower: u64, echo: v1::GroupEcho) {
         let (now, kind, condition) = (
             self.env().now(),
@@ -190,8 +193,8 @@ impl Node {
         }
     }
 
-    /// The denial of a pre-vote, if beats show that the group has a leader. openraft knows nothing of beats, and would let any node that
-    /// restarts depose the leader of an idle journal.
+    /// Returns the denial of a pre-vote, if group heartbeats show that there is a leader. openraft does not see those heartbeats, and would
+    /// let any restarted node depose the leader of an idle journal.
     pub(super) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
         self.named.as_ref()?;
         let (now, metrics) = (self.env().now(), raft.metrics());
@@ -215,7 +218,7 @@ impl Node {
         })
     }
 
-    /// Lets openraft hear from a quorum, if this copy leads and has rested. Gives up soon; openraft then refuses the proposal.
+    /// Makes an idle leader send a Raft heartbeat, and waits briefly for a quorum. If none responds, openraft refuses the proposal.
     pub(super) async fn wake(&self) {
         let Some(raft) = self.named.as_ref().and_then(|_| self.raft().ok()) else {
             return;
@@ -224,7 +227,7 @@ impl Node {
             let acknowledged = metrics
                 .last_quorum_acked
                 .map(|at| Instant::elapsed(&at.into_inner()));
-            // With entries under way the group is slow rather than rested, and a heartbeat would queue behind them.
+            // With entries in flight the group is slow rather than idle, and a heartbeat would queue behind them.
             metrics.state.is_leader()
                 && metrics.last_log_index < Some(committed_end(metrics))
                 && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)
@@ -281,7 +284,7 @@ impl Node {
             .send_if_modified(|was| std::mem::replace(was, is_quiet) != is_quiet);
     }
 
-    /// Pauses a task of the upkeep: for `pause`, and then for as long as the journal is quiet. `default` never is.
+    /// Pauses an upkeep task for `pause`, and then for as long as the journal is quiet. `default` is never quiet.
     pub(super) async fn rest(self: Arc<Self>, pause: Duration) {
         let (env, mut quiet) = (self.env().clone(), self.quiet.subscribe());
         drop(self);

@@ -1,16 +1,16 @@
-//! Asking a quorum whether this node still leads: what is committed here covers all that was acknowledged then.
+//! Confirms with a quorum that this node still leads, so that its commit covers every earlier acknowledgement.
 //!
-//! The leader notes what is committed, and only then asks every voter for the vote that it has given by now. A
-//! leader of a later term has a majority's votes of that term before it commits anything. So when the voters of a
-//! majority answer with votes of the asking leader's term or before, no later leader had committed anything when the
-//! question was asked, and what was noted covers everything acknowledged until then, by this leader and, since an
-//! entry of its own term is committed, by all before it (Ongaro's dissertation, section 6.4). Noted after the
-//! answers, it would be as good; noted while entries of this term are yet to be committed, it would be older than what
-//! earlier leaders acknowledged.
+//! The leader first notes its commit, and then asks every voter for its current vote. A leader of a later term needs a majority's votes in
+//! that term before it commits anything. So if a majority report votes of the asking leader's term or earlier, no later leader had
+//! committed anything when the request began. The noted commit then covers all acknowledgements up to that moment (Ongaro's dissertation,
+//! section 6.4).
 //!
-//! openraft's own question (`get_read_log_id`) is not used: it counts answers on the replication stream, where, as of
-//! 0.10.0-alpha.37, the answer to a request from before the question settles later ones that carry no entries. A
-//! voter that has followed another leader since would be counted (H8).
+//! That includes the acknowledgements of earlier leaders only because an entry of this leader's own term is committed. Before then, its
+//! commit may be older than theirs. Noting the commit after the responses would work equally well.
+//!
+//! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. In 0.10.0-alpha.37, the response to an
+//! earlier request also settles later requests that carry no entries. It would thus count a voter that has since followed another leader
+//! (H8).
 
 use super::config::ProposeError;
 use super::network::{envelope, said};
@@ -28,11 +28,11 @@ use redoubt_types::{Epoch, HolderId};
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 
-/// A leader's question, and who has vouched so far.
+/// A leader's request for confirmation, and the voters that have confirmed so far.
 #[derive(Debug)]
 struct Question {
     term: u64,
-    /// The voters; two sets while the membership changes, and each must carry it.
+    /// The voters. There are two sets while the membership changes, and each needs a majority.
     configs: Vec<BTreeSet<u64>>,
     vouching: BTreeSet<u64>,
 }
@@ -46,7 +46,7 @@ impl Question {
         }
     }
 
-    /// `node` has given `vote` by now. Returns whether the question is carried.
+    /// Records the current `vote` of `node`. Returns whether a quorum has confirmed.
     fn answered(&mut self, node: u64, vote: &Vote) -> bool {
         if vote.leader_id.term <= self.term || planted::on("h08_any_vote_vouches") {
             self.vouching.insert(node);
@@ -55,20 +55,20 @@ impl Question {
     }
 }
 
-/// What the leader notes before it asks.
+/// The state that the leader notes before it asks the voters.
 struct Noted {
     vote: Vote,
     committed: Option<LogId>,
     membership: Membership,
 }
 
-/// What `look` sees of Raft's own state, once everything that was asked of Raft before is done.
+/// Runs `look` on Raft's internal state, after all earlier requests to Raft.
 ///
-/// openraft's `with_raft_state` does the same, but calls it an error in the log when whoever asked has left: a leader that has its
-/// quorum leaves the others' answers.
+/// openraft's `with_raft_state` does the same, but logs an error if the caller has gone. That is normal here: a leader drops the remaining
+/// requests once it has its quorum.
 ///
 /// # Errors
-/// A sentence, when Raft has ended.
+/// When Raft has ended.
 pub(super) async fn of_core<T: Send + 'static>(
     raft: &Raft,
     look: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
@@ -82,11 +82,10 @@ pub(super) async fn of_core<T: Send + 'static>(
 }
 
 impl Node {
-    /// Asks a quorum, through the leader, and waits until this node has applied all that was acknowledged
-    /// before the question.
+    /// Waits until this node has applied everything that was acknowledged before the call. The leader confirms that position with a quorum.
     ///
     /// # Errors
-    /// When no quorum vouches within [`RPC_DEADLINE`].
+    /// When no quorum confirms within [`RPC_DEADLINE`].
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         let asked = self.env().timeout(RPC_DEADLINE, async {
             let read = if self.raft()?.is_leader() {
@@ -101,17 +100,22 @@ impl Node {
             .map_err(|e| ProposeError::NotReady(format!("no quorum answered: {e}")))?
     }
 
-    /// Whether `holder` still wrote, under `epoch`, when this was called. Only the leader says.
+    /// Checks that `holder` was still the writer of `epoch` when this call began. Only the leader can check that.
     ///
-    /// A round of reads: 1. the leader notes what is committed, 2. a majority vouches that nobody has led since, 3. all that was noted
-    /// is applied, 4. the writer is looked up. A claim that was granted to anybody before the call is in what was noted; so whoever
-    /// is the writer at 4 was the only one to acknowledge anything before the call. Looked up before 2, or by a node that led once,
-    /// it would prove nothing: the claim may stand in the log of the others. One that was granted since the call refuses needlessly
-    /// early, and never wrongly.
+    /// This is one quorum round:
+    ///
+    /// 1. The leader notes its commit.
+    /// 2. A majority confirms that no other node has led since.
+    /// 3. The leader applies the log up to the noted commit.
+    /// 4. It looks up the writer.
+    ///
+    /// The noted commit includes every claim that was granted before the call. So no successor of the writer found in step 4 acknowledged
+    /// anything before the call. A lookup before step 2, or on a former leader, would prove nothing, since a claim may be in the other
+    /// nodes' logs. A claim granted during the call causes an early refusal, but never a wrong one.
     ///
     /// # Errors
-    /// When this node does not lead, or no quorum vouches within [`RPC_DEADLINE`]; within, when another epoch was granted, or this one
-    /// given back.
+    /// The outer error: this node does not lead, or no quorum confirms within [`RPC_DEADLINE`]. The inner error: another epoch was granted,
+    /// or this one was released.
     pub async fn confirm_writer(
         &self,
         epoch: Epoch,
@@ -129,7 +133,7 @@ impl Node {
         Ok(self.state().admission.writes(epoch, holder))
     }
 
-    /// Waits until this node has applied all up to `read`.
+    /// Waits until this node has applied the log up to and including `read`.
     async fn applied(&self, read: LogId) -> Result<(), ProposeError> {
         let mut progress = self.progress();
         let caught_up = progress.wait_for(|p| p.applied_end > read.index).await;
@@ -138,10 +142,10 @@ impl Node {
             .map_err(|_| ProposeError::NotReady("the node ends".into()))
     }
 
-    /// The log id that covers all that was acknowledged before the call.
+    /// Returns a log id that covers everything acknowledged before the call. It has no deadline for the peers.
     ///
     /// # Errors
-    /// When this node does not lead, or no quorum vouches that it does. Waits for peers as long as they take.
+    /// When this node does not lead, or no quorum confirms that it does.
     pub(super) async fn read_index_as_leader(&self) -> Result<LogId, ProposeError> {
         let raft = self.raft()?;
         let noted = of_core(&raft, |state| Noted {
@@ -185,16 +189,16 @@ impl Node {
         Ok(committed)
     }
 
-    /// The last log id at the time of the call, once all up to it is committed in this node's present term, and a quorum
-    /// has vouched for that since.
+    /// Waits until the whole log, as of this call, is committed in this node's current term. Returns a log id that covers it, after a
+    /// quorum has confirmed the leadership.
     ///
     /// # Errors
-    /// When this node does not lead, or not any more, or no quorum commits within [`RPC_DEADLINE`].
+    /// When this node does not lead, loses the leadership, or can't commit within [`RPC_DEADLINE`].
     pub(super) async fn whole_log_as_leader(&self) -> Result<LogId, ProposeError> {
         let raft = self.raft()?;
         let term = of_core(&raft, |state| state.vote_ref().leader_id.term).await;
         let term = term.map_err(ProposeError::NotReady)?;
-        // What a peer was ever sent was read from here.
+        // Every entry that was ever sent to a peer was read from this log, so `last` covers them all.
         let last = self.last_log_id();
         let last = last.ok_or_else(|| ProposeError::NotReady("the log is empty".into()))?;
         let mut progress = self.progress();
@@ -211,7 +215,7 @@ impl Node {
         }
     }
 
-    /// The vote that a peer has given by now.
+    /// Asks a peer for its current vote.
     pub(super) async fn vote_of(&self, id: u64, peer: &Peer) -> (u64, Result<Vote, String>) {
         let request = v1::RaftCurrentVoteRequest {
             envelope: self.envelope_to(id),

@@ -1,26 +1,28 @@
-//! Repair: closes the gaps that rot has left in a node's log with what its peers have, before the node takes part again.
+//! Fills the gaps that corruption has left in a node's log with records from its peers.
 //!
-//! Until then it is no node: it votes for nobody and acknowledges nothing, so no election and no commit counts what it
-//! has lost. It answers one question only, for the records that it can still read, so that nodes which rotted in
-//! different places heal each other; no leader is needed for that.
+//! During the repair the node neither votes nor acknowledges, so no election or commit counts the records that it has lost. It only serves
+//! the records that it can still read. Nodes that are corrupt in different places can thus repair each other without a leader.
 //!
-//! Which records are the missing ones? One that is committed is the only one of its index that can ever be. One of a
-//! known term and index is that one, committed or not (a leader makes one record of an index). So a record is taken if
-//! the peer that has it knows it to be committed, or if the records before and behind the gap are of one term and it
-//! is of that term too. The peer must also have the same record before the gap, which says that all before are the same;
-//! where it has another, a removal of records is among what was lost, and the gap is followed down to where both agree.
-//! Committed records of a later term than the one behind the gap prove that what was lost is no part of the log any more:
-//! committed ones, since a leader that was cut off has records of a later term that nobody else will ever have.
+//! **Which records are accepted.** Only one record can ever be committed at an index. A term and an index also identify one record,
+//! committed or not, since a leader writes one record per index. So a peer's record is accepted in two cases:
 //!
-//! Where nothing behind the gap tells how many are missing, the node may have lost what a majority needed it for, and what
-//! a leader still counts it as having. So a leader is asked for the end of its log, all of which must be committed, and
-//! all of that is taken, as far as the gap has room for it.
+//! - The peer knows that it is committed.
+//! - The records before and after the gap have the same term, and the peer's record has that term too.
 //!
-//! Whom it asks: the members as its own log has them, those that it began with, those that `--peers` names, and whoever any of them knows
-//! by now. A wrong one costs a question: every request names the incarnation that it is for.
+//! The peer must also have the same record before the gap, which proves that all earlier records match. If it has a different one, the lost
+//! data included a truncation, and the gap is extended back to where both logs agree.
 //!
-//! The reasoning is that of "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18), with marks in place of its
-//! identifiers.
+//! A committed record of a later term than the record after the gap proves that the lost records were truncated. It must be committed,
+//! because an isolated leader has records of a later term that no other node will ever have.
+//!
+//! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. A majority may have depended on them, and a
+//! leader may still count this node as having them. So the node asks a leader for the end of its log, all of which must be committed. It
+//! then fetches up to that end, or as much as the gap can have held.
+//!
+//! **Which nodes are asked.** The node asks the members in its own log, its initial members, the nodes of `--peers`, and all members that
+//! any of them knows. A wrong address costs only a request, since every request names the node id that it is for.
+//!
+//! The reasoning follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18), with marks in place of its identifiers.
 
 mod service;
 
@@ -51,26 +53,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tonic::Response;
 
-/// Pause between attempts to close what is open.
+/// The pause between attempts to fill the remaining gaps.
 const TRY_AGAIN: Duration = Duration::from_millis(300);
-/// Attempts between two lines in the log.
+/// The number of attempts between two log messages.
 const TELL_EVERY: u32 = 100;
-/// Attempts between two times that everybody is asked who the members are.
+/// The number of attempts between two rounds of asking all known nodes for the members.
 const MEET_EVERY: u32 = 10;
-/// Entries of the log that are looked through at once for who the members are.
+/// The number of log entries that are searched at once for a membership.
 const LOOK_THROUGH_ENTRIES: u64 = 4096;
 
-/// Where others are.
+/// Another node's name and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Other {
     name: String,
     address: String,
 }
 
-/// Whom this node can ask, by id; itself not among them.
+/// The other nodes that this node can ask, by id.
 type Others = BTreeMap<u64, Other>;
 
-/// The last membership in the log behind entry `after`, as far as it can be read.
+/// Returns the last readable membership at or after log index `after`.
 fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
     let mut end = salvage.end();
     while end > after {
@@ -80,7 +82,7 @@ fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
             let readable = salvage.log_id_at(next).is_some();
             let records = readable.then(|| salvage.read(next, end, RAFT_BATCH_BYTES_MAX as u64).ok());
             let records = records.flatten().unwrap_or_default();
-            // What can't be read is passed over: something newer may stand behind it.
+            // Skip unreadable records, since a newer membership may follow them.
             next = records.last().map_or(next, |r| r.id.index) + 1;
             let memberships = records.into_iter().filter(|r| r.kind == RecordKind::Membership);
             let last = memberships.filter_map(|r| entry_from_disk(r).ok()).next_back();
@@ -96,7 +98,7 @@ fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
     None
 }
 
-/// Everybody of whom this node's disk tells that they are or were members.
+/// Returns all other nodes that this node's disk lists as current or former members.
 fn others_known(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMembershipSeed) -> Others {
     let began_with = seed.members.iter().map(|m| {
         let (name, address) = (m.name.clone(), m.address.clone());
@@ -118,22 +120,22 @@ fn others_known(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMember
     others
 }
 
-/// A node whose log has gaps.
+/// The repair of a log that has gaps.
 pub struct Repair {
     env: Env,
     peers: Peers,
     caller: Caller,
-    /// What `--peers` names.
+    /// The addresses of `--peers`.
     named: Vec<String>,
     others: Arc<Mutex<Others>>,
     salvage: Arc<Mutex<Salvage>>,
 }
 
 impl Repair {
-    /// Opens the directory for repair. `None` when the node belongs to no cluster that could have what it lost.
+    /// Opens the directory for repair. Returns `None` if the node belongs to no cluster, so that no peer can have the lost records.
     ///
     /// # Errors
-    /// When it can't be read, or nothing around the damage tells what is missing.
+    /// When the directory can't be read, or the data around the damage doesn't show what is missing.
     pub fn open(env: &Env, config: &NodeConfig) -> Result<Option<Repair>, NodeError> {
         Repair::of(&CopyConfig::of_default(env.clone(), config.clone()))
     }
@@ -167,7 +169,7 @@ impl Repair {
         self.caller.cluster
     }
 
-    /// The service that a node has meanwhile.
+    /// Returns the service that the node runs during the repair.
     pub fn service(&self) -> RepairService {
         RepairService {
             caller: self.caller.clone(),
@@ -184,7 +186,7 @@ impl Repair {
         Some(envelope(self.caller.cluster, self.caller.me, to))
     }
 
-    /// Asks everybody that this node has heard of who the members are by now, and where.
+    /// Asks all known nodes for the current members and their addresses.
     async fn meet(&self) {
         let known = self
             .others()
@@ -201,7 +203,7 @@ impl Repair {
         for (address, met) in answers {
             let name = met.from.name;
             others.insert(met.from.node_id, Other { name, address });
-            // Where somebody else finds those that did not answer.
+            // For members that did not respond, take the address that another node knows.
             for m in met.members.into_iter().filter(|m| !there.contains(&m.node_id)) {
                 let (name, address) = (m.name, m.address);
                 others.insert(m.node_id, Other { name, address });
@@ -210,8 +212,8 @@ impl Repair {
         others.remove(&self.caller.me.get());
     }
 
-    /// Waits until gaps were closed, all that can be by now: the directory can be read again then, when this is dropped.
-    /// Returns the closed ones.
+    /// Waits until at least one gap is filled, and returns the gaps that were. The directory can be opened again once this `Repair` is
+    /// dropped.
     ///
     /// # Errors
     /// When a patch can't be written.
@@ -241,7 +243,7 @@ impl Repair {
                     Err(_) => {}
                 }
             }
-            // Those that are left may hang on those that were closed: the directory has to be read anew for them.
+            // The remaining gaps may depend on the filled ones, so the directory must be read again first.
             if !closed.is_empty() {
                 return Ok(closed);
             }
@@ -250,7 +252,7 @@ impl Repair {
         }
     }
 
-    /// The missing records, the gap as it shows in the log of who has them, and who that is.
+    /// Fetches the records of `gap`. Returns the gap as adjusted to the peer's log, the records, and the peer's name.
     async fn find(&self, gap: &Gap) -> Result<(Gap, Vec<LogRecord>, String), String> {
         let others = self.others();
         if others.is_empty() {
@@ -276,9 +278,8 @@ impl Repair {
         Err(why.join("; "))
     }
 
-    /// Behind the last index that the leader had when it was asked, a quorum having committed all of that since. What was
-    /// committed when it was asked would not do: this node may have acknowledged a record that is committed later, and
-    /// counted as having it then.
+    /// Returns the end of the leader's log at the time of the request, once a quorum has committed all of it. The commit at that time would
+    /// not be enough: this node may have acknowledged a record that is committed later with its acknowledgement.
     async fn log_end_by_now(&self, others: &Others) -> Result<u64, String> {
         let mut why = Vec::new();
         for (id, peer) in others {
@@ -301,7 +302,7 @@ impl Repair {
         Err(format!("no leader says where the log ends: {}", why.join("; ")))
     }
 
-    /// Takes from one peer all that is still wanted.
+    /// Fetches all records that are still wanted from one peer.
     async fn fetch(&self, id: u64, peer: &Other, wanted: &mut Wanted) -> Result<(), String> {
         loop {
             let request = v1::RaftFetchRequest {
@@ -324,33 +325,33 @@ impl Repair {
     }
 }
 
-/// Why a gap can't be closed yet.
+/// The reason why a gap can't be filled yet.
 const ANOTHER_FIRST: &str = "another gap must be closed first";
 
-/// Bytes of records that a file that was lost can have held, at most: what a node lacks beyond that, it never had.
+/// The most bytes of records that a lost file can have held. The node never had any records beyond that.
 const LOST_BYTES_MAX: u64 = SEGMENT_BYTES_MAX as u64 + PAYLOAD_BYTES_MAX as u64;
 
-/// What is still wanted.
+/// The progress of fetching one gap's records.
 struct Wanted {
     gap: Gap,
-    /// Behind the last index of the log by now, where only that tells how many are missing.
+    /// The end of the leader's log. It limits a gap whose own end is unknown.
     log_end: u64,
     records: Vec<LogRecord>,
     /// Bytes of their payload.
     bytes: u64,
-    /// How many of the records are proven.
+    /// The number of leading records that are proven to be the missing ones.
     proven: usize,
-    /// The lowest index at which a peer has a record of a later term than what stands behind the gap. If that is committed, all
-    /// that stands here from it on was removed later.
+    /// The lowest index at which a peer has a record of a later term than the record after the gap. If the peer's record is committed, this
+    /// node's records from that index on were truncated.
     later_at: Option<u64>,
 }
 
-/// What an answer brought.
+/// The result of processing one response.
 #[derive(Debug, PartialEq, Eq)]
 enum Taken {
-    /// More is wanted.
+    /// More records are needed.
     Part,
-    /// Everything, and it is proven to be what is missing.
+    /// All records are here, and are proven to be the missing ones.
     All,
 }
 
@@ -378,7 +379,7 @@ impl Wanted {
         self.records.last().map(|r| r.id).or(self.gap.before())
     }
 
-    /// Begins with another peer: what the last one did not prove is forgotten, above all that something was removed.
+    /// Prepares for another peer. Drops everything that the last peer did not prove, especially a supposed truncation.
     fn next_peer(&mut self, gap: &Gap) {
         if self.proven == 0 {
             *self = Wanted::new(*gap, self.log_end);
@@ -389,7 +390,7 @@ impl Wanted {
         self.later_at = None;
     }
 
-    /// Takes a peer's answer; `id_at` tells the records that stand here.
+    /// Processes a peer's response. `id_at` returns the id of this node's record at an index.
     fn take(
         &mut self,
         answer: v1::RaftFetchResponse,
@@ -398,7 +399,7 @@ impl Wanted {
         if let Some(why) = answer.refused {
             return Err(why);
         }
-        // The same record before means the same records all the way down.
+        // If the preceding record matches, all earlier records match too.
         let before = answer.before.map(|id| (id.term, id.index));
         let ours = self.last().map(|id| (id.term, id.index));
         if ours.is_some() && before != ours && !redoubt_env::planted::on("h07_repair_from_any_history") {
@@ -446,7 +447,7 @@ impl Wanted {
                 _ => Ok(Taken::Part),
             };
         }
-        // Also where no record is missing: the one before is proven by it, or that what stands here was removed.
+        // This check applies even if no record is missing. The commit then proves the preceding record, or the truncation.
         let needed = end.max(self.later_at.map_or(0, |index| index + 1));
         if !by_term && answer.committed_end < needed {
             return Err(format!(
@@ -457,7 +458,7 @@ impl Wanted {
         Ok(Taken::All)
     }
 
-    /// The peer's record, of this term and index, is not the one that stands here.
+    /// Extends the gap backwards, because the peer's record `theirs` (term and index) differs from this node's.
     fn step_back(
         &mut self,
         theirs: Option<(u64, u64)>,
@@ -473,7 +474,7 @@ impl Wanted {
         if !self.gap.may_step_back() {
             return Err(ANOTHER_FIRST.to_owned());
         }
-        // Whether a record that is missing here is the peer's can't be told.
+        // If this node's record is missing too, it can't be compared with the peer's.
         let here = id_at(index).ok_or(ANOTHER_FIRST)?;
         if here.term == term && here.leader != NOBODY {
             return Err(format!("its log ends with {theirs:?}"));
@@ -487,7 +488,7 @@ impl Wanted {
     }
 }
 
-/// An answer to a fetch.
+/// Builds the response to a fetch.
 pub(super) fn fetched(
     records: Vec<LogRecord>,
     before: Option<LogId>,

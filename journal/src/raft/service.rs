@@ -1,4 +1,4 @@
-//! Raft's calls from peers. What was not meant for this incarnation of this cluster is refused (H6).
+//! Serves Raft's calls from peers. It refuses a request that names another cluster or node id (H6).
 
 use super::checkpoint::Checkpoint;
 use super::condition::Condition;
@@ -26,7 +26,7 @@ pub struct RaftService {
 }
 
 impl RaftService {
-    /// The service of `node`.
+    /// Returns the service of `node`.
     pub fn new(node: Arc<Node>) -> Self {
         RaftService { node }
     }
@@ -98,7 +98,7 @@ impl RaftService {
             Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
         };
         let life = first.life;
-        // A request that can't be taken ends the input; its refusal follows the answers to those before it.
+        // An unacceptable request ends the input. Its refusal follows the responses to the earlier requests.
         let broken = Arc::new(Mutex::new(None));
         let (node, sink) = (self.node.clone(), broken.clone());
         let taken = stream::iter([Ok(first)])
@@ -106,7 +106,7 @@ impl RaftService {
             .map(move |request: Result<_, Status>| {
                 let request = request.map_err(|status| status.to_string())?;
                 node.meant_for_us(request.envelope.as_ref())?;
-                // What it has no room for would keep the storage waiting, and all that comes after it.
+                // Refuse entries that don't fit. They would block the storage, and every operation after them.
                 if !request.entries.is_empty() && node.condition() == Condition::Full {
                     let bytes = request.entries.iter().map(|e| e.encoded_len() as u64).sum();
                     if !node.storage.has_last_room(bytes) {
@@ -173,7 +173,7 @@ fn or_vote_refused(result: Result<v1::RaftVoteResponse, String>) -> Response<v1:
     }))
 }
 
-/// The answer to a node whose records can't be had from here.
+/// Builds the response to a fetch that this node can't serve.
 pub(super) fn fetch_refused(why: String) -> v1::RaftFetchResponse {
     v1::RaftFetchResponse {
         refused: Some(why),

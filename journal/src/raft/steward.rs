@@ -1,4 +1,5 @@
-//! The steward: has a node lead no longer than its disk lets it lead well, and keeps data out while there is no room for it.
+//! Runs a node's background checks. It hands over the leadership when the disk is slow or short of space, refuses data that doesn't fit,
+//! and maintains the bases.
 
 use super::condition::Condition;
 use super::config::ProposeError;
@@ -11,23 +12,23 @@ use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// How often a node looks at its own condition.
+/// How often a node checks its own condition.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How often a node looks whether it lacks the journal's base.
+/// How often a node checks whether it lacks the journal's base.
 const LOOK_AT_BASES_EVERY: Duration = Duration::from_secs(1);
-/// Pause after leadership was handed over, or tried to be: the next leader has to show itself first.
+/// The pause after an attempt to hand over the leadership, which gives the next leader time to appear.
 const REST: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// How this node's disk is.
+    /// The condition of this node's disk.
     pub fn condition(&self) -> Condition {
         Condition::of(&self.storage)
     }
 
-    /// Whether there is room for data, as far as this leader of `term` knows (H4).
+    /// Checks that there is space for data, as far as this leader of `term` knows (H4).
     ///
     /// # Errors
-    /// [`ProposeError::NoRoom`] or [`ProposeError::OverQuota`].
+    /// [`ProposeError::NoRoom`] when no majority has space, and [`ProposeError::OverQuota`] at the disk quota.
     pub(super) fn admits_data(&self, raft: &Raft, term: u64) -> Result<(), ProposeError> {
         self.usage().admits_data()?;
         let me = (self.identity().node.get(), self.condition());
@@ -41,10 +42,10 @@ impl Node {
         }
     }
 
-    /// Whether there is room for `command`, as far as this leader of `term` knows (H4).
+    /// Checks that there is space for `command`, as far as this leader of `term` knows (H4).
     ///
     /// # Errors
-    /// [`ProposeError::NoRoom`].
+    /// [`ProposeError::NoRoom`] when there is none. An append also fails at the disk quota.
     pub(super) fn admits_command(
         &self,
         command: &Command,
@@ -57,7 +58,7 @@ impl Node {
                 self.usage().at(entry.start).admits_data()?;
                 return self.admits_data(raft, term);
             }
-            // Both give the disk room.
+            // Both commands free disk space.
             Command::Base(_) | Command::Catalog(CatalogChange::Delete(_)) => {
                 mine < Condition::Full || self.storage.has_last_room(0)
             }
@@ -73,7 +74,7 @@ impl Node {
         has_room.then_some(()).ok_or(ProposeError::NoRoom)
     }
 
-    /// Looks after the node for as long as it lives.
+    /// Hands over the leadership whenever the disk's condition requires it, for as long as the node lives.
     pub(super) async fn look_after(node: Weak<Node>) {
         while let Some(node) = node.upgrade() {
             let rest = node.look().await;
@@ -81,13 +82,13 @@ impl Node {
         }
     }
 
-    /// Has the node hold the journal's base, for as long as it lives.
+    /// Fetches and repairs bases and trims the log, for as long as the node lives.
     pub(super) async fn keep_bases(node: Weak<Node>) {
         let mut told = String::new();
         while let Some(node) = node.upgrade() {
             match node.look_at_bases().await {
                 Ok(()) => told.clear(),
-                // Once per reason, not once per attempt.
+                // Log each reason once, rather than each attempt.
                 Err(why) if why != told => {
                     tracing::warn!("{why}");
                     told = why;
@@ -104,7 +105,7 @@ impl Node {
         }
     }
 
-    /// Reads all bases again from time to time, for as long as the node lives: damage is to be found while others have what sets it right.
+    /// Rereads all bases periodically, for as long as the node lives. This finds damage while other nodes still have intact copies.
     pub(super) async fn scrub_bases(node: Weak<Node>) {
         while let Some(held) = node.upgrade() {
             let (env, every) = (held.env().clone(), held.config().storage.scrub_every);
@@ -112,14 +113,14 @@ impl Node {
                 (held.config().storage.scrub_bytes_per_second / BASE_CHUNK_BYTES as u64).max(1);
             let pause = Duration::from_secs(1) / u32::try_from(chunks_per_second).unwrap_or(u32::MAX);
             drop(held);
-            // At random within the second half, so that the journals of a node do not all read at once.
+            // Sleep between half and all of the interval, at random, so that a node's journals do not all read at once.
             env.sleep(every - every / 2048 * (env.random_nonzero() % 1024) as u32)
                 .await;
             let bases = node.upgrade().map(|node| node.bases().held().borrow().clone());
             for base in bases.unwrap_or_default() {
                 for at in (0..base.bytes).step_by(BASE_CHUNK_BYTES) {
                     let Some(node) = node.upgrade() else { return };
-                    // What is damaged is noted where it is read, and a base that went is none to be read.
+                    // The read itself records any damage. Skip a base that has been removed.
                     if let Err(ReadBaseError::NotHeld(_)) = node.read_base(base.name, at).await {
                         break;
                     }
@@ -138,7 +139,8 @@ impl Node {
             )),
             _ => self.mend_bases().await,
         };
-        // A base that nobody needs any more may be what can't be set right, or take the room that the journal's needs.
+        // Trim even after a failure. An obsolete base may be the one that can't be repaired, or may take the space that the journal's base
+        // needs.
         self.trim_what_bases_cover().await?;
         mended
     }

@@ -1,36 +1,36 @@
-//! What is left of a cluster that lost its majority for good: a data directory, and a new cluster of one node made out of it.
+//! Makes a new one-node cluster from a data directory of a cluster that lost its majority for good.
 //!
-//! Say journal-1 and journal-2 burned down, and the disk of journal-3 is left. Alone it elects nobody: two of three have to agree. So an
-//! operator declares the other two lost, and journal-3 becomes a cluster of its own, which grows by `redoubt member add` as ever. What the
-//! lost nodes acknowledged without it is lost. [`Survivor`] says how far its log goes, and [`furthest`] which of several directories lost
-//! least.
+//! Suppose journal-1 and journal-2 are destroyed, and the disk of journal-3 remains. Alone it can't elect a leader, which takes two of
+//! three. So an operator declares the other two lost. journal-3 becomes a cluster of its own, and grows by `redoubt member add` as usual.
+//! Writes that the lost nodes acknowledged without it are lost. [`Survivor`] reports how far its log goes, and [`furthest`] picks the
+//! directory that lost least.
 //!
-//! **The new cluster has an id of its own.** The lost nodes may come back, and are a majority of the old cluster: nobody can keep them from
-//! electing a leader. So all that could be mixed up is told apart by the cluster's id, which each request names:
+//! **The new cluster has a new id.** The lost nodes may come back. They are a majority of the old cluster, so nothing can stop them from
+//! electing a leader. Every request names the cluster id, which keeps the two apart:
 //!
-//! - a node of the old cluster is refused by the new one, whatever its term, and the other way round. That is all: the old nodes are not told to
-//!   end. Nobody can know that they are not a majority which serves, and was only taken to be lost;
-//! - a client that knows its cluster (`--cluster`, or whichever answered first) is refused by the other one;
-//! - an archive of the new cluster is another one than that of the old, since the two histories part at the end of this log.
+//! - Each cluster refuses the other's nodes, whatever their term. The old nodes are not made to exit, because they may be a working
+//!   majority that was only believed lost.
+//! - A client that knows its cluster (from `--cluster`, or from the first response) is refused by the other cluster.
+//! - The new cluster has its own archive, since the two histories diverge at the end of this log.
 //!
-//! What stays:
+//! Two things stay:
 //!
-//! - The node's id, which every editlog names. It votes in the new cluster only, so its promises to the old one bind nobody.
-//! - The log, all of it, also what this node does not know to be committed: it may have been. Its first entry names the cluster that it began
-//!   as, and so do its checkpoints ([`super::checkpoint::began_as`]).
+//! - The node id, which every editlog names. The node votes only in the new cluster, so its votes in the old one don't matter.
+//! - The whole log, including entries not known to be committed, because they may have been. The log's first entry and its checkpoints
+//!   still name the original cluster ([`super::checkpoint::began_as`]).
 //!
-//! **The new term is far above the old ones** ([`TERMS_APART`]). The lost nodes may have gone on for terms that this one never heard of. No
-//! record of theirs may have term and index of one of the new cluster, or a checkpoint that was made of the one log would be believed for the
-//! other.
+//! **The new term is far above the old ones** ([`TERMS_APART`]). The lost nodes may have reached terms that this node never saw. None of
+//! their records may share a term and index with a record of the new cluster, or a checkpoint of one log would be accepted for the other.
 //!
-//! Three writes, in this order, each durable before the next:
+//! There are three writes, each durable before the next:
 //!
-//! 1. the identity, with the new cluster's id;
-//! 2. the vote, for this node, in the new term;
-//! 3. the membership, of this node alone, behind the log's last record.
+//! 1. the identity, with the new cluster id;
+//! 2. the vote, for this node in the new term;
+//! 3. the membership of this node alone, after the log's last record.
 //!
-//! Cut off in between, the node belongs to a cluster that consists of nodes which refuse it: it elects nobody, and the same command does all of
-//! it again. Its log is still one of the old cluster then, so it can be compared with the others ([`furthest`]). With 3 before 1 it would be the leader of the *old* cluster, beside the one that the lost nodes elect.
+//! After an interruption, the node's members are still the old nodes, which refuse its new cluster id. It elects no leader, and the same
+//! command repeats all steps. Its log is still that of the old cluster, so it can be compared with the others ([`furthest`]). If step 3
+//! came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
 
 mod choice;
 mod pace;
@@ -61,11 +61,11 @@ use std::sync::{Arc, mpsc};
 
 /// Bytes of records that are read at once.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
-/// How far the terms of a new cluster are above those of the old one: further than any election counts.
+/// The distance between the terms of an old cluster and of the new one. No series of elections gets that far.
 const TERMS_APART: u64 = 1 << 32;
 
-/// Where a log ends. Of two logs of one cluster, the greater one has all that the other has of what was ever committed: its last term's
-/// leader had all that was committed before, and a leader makes one record of an index.
+/// The end of a log. Of two logs of one cluster, the one with the greater end has every committed record that the other has. This holds
+/// because the leader of its last term had all earlier commits, and a leader writes one record per index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the last record.
@@ -79,59 +79,59 @@ pub struct LogEnd {
 pub struct Survivor {
     /// The node's label.
     pub name: String,
-    /// Its incarnation.
+    /// Its node id.
     pub node: NodeId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// The cluster that its log began as: another one, once the node was made a new cluster. `None` when nothing was ever written.
+    /// The cluster with which its log began. It differs from `cluster` after a recovery, and is `None` if nothing was ever written.
     pub began_as: Option<ClusterId>,
     /// Its log's last record.
     pub end: LogEnd,
-    /// Behind the last record that it knew to be committed. More may have been.
+    /// The index after the last record that it knew to be committed. Later records may be committed too.
     pub committed_end: u64,
-    /// Where the journal stands with all of the log.
+    /// The journal's position after the whole log.
     pub position: Position,
-    /// Where it stands with what is known to be committed.
+    /// The journal's position after the records that are known to be committed.
     pub committed: Position,
     /// When the newest bytes were captured.
     pub captured: Option<WallTime>,
     /// How fast the journal grew at the end.
     pub pace: Pace,
-    /// The members, as the log's last membership has them, and whether each votes.
+    /// The members of the log's last membership, and whether each votes.
     pub members: Vec<(NodeId, Peer, bool)>,
     /// The journal's base, if the node lacks it.
     pub lacks_base: Option<BaseName>,
-    /// What of the log can't be read, a sentence each. All that is said here is of what stands before.
+    /// A description of each unreadable part of the log. The other fields cover only the log before the first of them.
     pub damage: Vec<String>,
     /// The named journals that this log records. Only the log of `default` has any.
     pub catalog: Catalog,
 }
 
-/// Why a directory is not made a new cluster.
+/// The reason why a directory can't become a new cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum SurvivorError {
     /// It can't be read or written.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It was never part of one.
+    /// The node never belonged to a cluster.
     #[error("this node belongs to no cluster yet: nothing was ever written to it")]
     NoCluster,
-    /// A record can't be understood.
+    /// A record can't be decoded.
     #[error("{0}")]
     Unreadable(String),
-    /// Somebody used the directory since it was looked at.
+    /// The directory was used after it was inspected.
     #[error("the log has changed since it was read: its node was started meanwhile")]
     Changed,
-    /// A write failed. Run again, everything is done anew.
+    /// A write failed. Running the command again repeats all steps.
     #[error("{0}; nothing is lost, and the same command does it again")]
     Write(#[from] io::Error),
 }
 
 impl Survivor {
-    /// Reads all of `dir`, and changes nothing. `progress` hears of bytes as they are read. Blocks.
+    /// Reads all of `dir`, and changes nothing. `progress` gets the byte counts as they are read. Blocks.
     ///
     /// # Errors
-    /// When it is no directory of a cluster's node, is in use, or can't be read.
+    /// When `dir` is not the directory of a cluster's node, is in use, or can't be read.
     pub fn of(env: &Env, dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<Survivor, SurvivorError> {
         let salvage = Salvage::open(env, dir, &MapMetadata::default(), progress)?;
         let identity = salvage.identity().clone();
@@ -162,22 +162,22 @@ impl Survivor {
         })
     }
 
-    /// Whether the node needs nobody else to elect a leader.
+    /// Whether the node is the only voter.
     pub fn is_alone(&self) -> bool {
         let mut voters = self.members.iter().filter(|(.., votes)| *votes);
         voters.next().is_some_and(|(id, ..)| *id == self.node) && voters.next().is_none()
     }
 
-    /// Where the others reached it, `host:port`.
+    /// The node's address in the membership, as `host:port`.
     pub fn address(&self) -> Option<&str> {
         let me = self.members.iter().find(|(id, ..)| *id == self.node);
         me.map(|(_, peer, _)| peer.address.as_str())
     }
 
-    /// Makes the node in `dir`, which this was read of, a new cluster of its own, reached at `address`. Blocks.
+    /// Makes the node a new one-node cluster at `address`. `dir` is the directory that `self` was read from. Blocks.
     ///
     /// # Errors
-    /// [`SurvivorError`]. What was done by then does no harm, and doing it again does all of it.
+    /// When the directory has changed, or can't be opened or written. The call is safe to repeat.
     pub fn make_new_cluster(&self, env: &Env, dir: &Path, address: &str) -> Result<ClusterId, SurvivorError> {
         let volume = env.files().volume(dir);
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
@@ -188,7 +188,7 @@ impl Survivor {
     /// As [`Survivor::make_new_cluster`], for a named journal's copy.
     ///
     /// # Errors
-    /// [`SurvivorError`]. The call is safe to repeat.
+    /// When the directory has changed, or can't be opened or written. The call is safe to repeat.
     pub fn renew_copy(&self, copy: &NamedCopy, address: &str) -> Result<ClusterId, SurvivorError> {
         // Editlogs of the usual size would fill a disk that holds hundreds of journals.
         let options = Options::fitting(Quota::DISK_BYTES_MIN);
@@ -234,7 +234,7 @@ impl Survivor {
         durable(|done| storage.save_identity(identity, done))?;
 
         let highest = found.vote.map_or(0, |vote| vote.term).max(self.end.term);
-        // Two directories of one cluster that are both made new ones, which nobody should do, are apart as well.
+        // The random part separates the terms even if two directories of one cluster are both recovered by mistake.
         let term = highest + TERMS_APART + u64::from(env.random_nonzero() as u32);
         let vote = Vote {
             term,
@@ -262,7 +262,7 @@ fn alone(name: &str, id: u64, address: &str) -> io::Result<Membership> {
     Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)])).map_err(io::Error::other)
 }
 
-/// Waits for what works within the call that submits it ([`Execution::Immediate`]).
+/// Returns the result of a storage operation that completes within the submitting call ([`Execution::Immediate`]).
 fn durable(submit: impl FnOnce(Done)) -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     submit(Box::new(move |result| drop(tx.send(result))));
@@ -270,7 +270,7 @@ fn durable(submit: impl FnOnce(Done)) -> io::Result<()> {
     answer.unwrap_or_else(|_| Err(io::Error::other("the storage has ended")))
 }
 
-/// What a log comes to, up to where it can be read.
+/// The result of replaying a log as far as it is readable.
 struct Replayed {
     end: LogEnd,
     admission: Admission,
@@ -312,7 +312,7 @@ impl Replayed {
         while next < salvage.end() {
             let records = match salvage.read(next, salvage.end(), READ_BYTES) {
                 Ok(records) => records,
-                // A gap ends it: what lies behind is no continuation of what is here.
+                // Stop at a gap, since the records after it don't continue this state.
                 Err(ReadError::Damaged { .. }) => break,
                 Err(e) => return Err(unreadable(e.to_string())),
             };

@@ -1,13 +1,13 @@
-//! What goes from a node's log once a base covers it.
+//! Removes the start of a node's log once a base covers it.
 //!
-//! A node trims by itself, and only below a base that it holds and that its own log vouches for (H19): what other nodes hold may be gone
-//! tomorrow. So the nodes' logs begin at different places, and whoever lacks entries that its leader has trimmed is given the state
-//! that the leader's log begins behind (openraft's snapshot), and gets the base from whoever holds it.
+//! Each node trims by itself, and only below a base that it holds and has checked against its own log (H19). Other nodes could lose their
+//! copies. So the nodes' logs begin at different places. A node that lacks entries which its leader has trimmed gets the state at the
+//! leader's beginning (openraft's snapshot), and fetches the base from any node that holds it.
 //!
 //! The log is cut at a file's first boundary between two transactions. Only whole files can be removed, and only the state between two
 //! transactions can be saved (H3). With large values, every file begins inside a transaction.
 //!
-//! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` dies without the question whether the base is held.
+//! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
 use super::bases::BaseDoubt;
 use super::node::Node;
@@ -16,7 +16,7 @@ use crate::base::Retention;
 use redoubt_env::planted;
 use redoubt_types::{Base, BaseName, Offset};
 
-/// Whole bases that are newer than the journal's, kept beside it at most: one may be about to be committed.
+/// The maximum number of complete bases that are kept although they are newer than the journal's. One may be about to be committed.
 const NEWER_MAX: usize = 2;
 
 fn unread(e: &dyn std::fmt::Display) -> String {
@@ -24,10 +24,10 @@ fn unread(e: &dyn std::fmt::Display) -> String {
 }
 
 impl Node {
-    /// Removes old bases, and has the log begin later, as the retention allows.
+    /// Removes old bases and trims the log, as far as retention allows.
     ///
     /// # Errors
-    /// A sentence: why nothing is trimmed though it should be.
+    /// When trimming is due but not possible.
     pub(super) async fn trim_what_bases_cover(&self) -> Result<(), String> {
         let (base, position, beginning) = {
             let state = self.state();
@@ -40,9 +40,9 @@ impl Node {
         for (base, judged) in self.judge_bases().await {
             match judged {
                 Ok(()) => bases.push(base),
-                // It may be good: what can't be read now can be later.
+                // The base may be valid, and the log may be readable later.
                 Err(BaseDoubt::Unreadable(e)) => return Err(unread(&e)),
-                // What came to nothing is no place to begin from, and goes.
+                // A base that the log doesn't confirm is no starting point, and is removed.
                 Err(_) => {}
             }
         }
@@ -56,7 +56,7 @@ impl Node {
             } else if !is_short {
                 return Ok(());
             }
-            // Else what is here of the past may take the room that the journal's base needs: what an earlier one covers can go.
+            // Space is short, and old history may take the space that the journal's base needs. So trim up to an earlier base.
         }
         let damage = self.bases().damage().await.map_err(|e| e.to_string())?;
         let is_damaged = |of: &Base| damage.iter().any(|(name, _)| *name == of.name);
@@ -65,20 +65,20 @@ impl Node {
             _ => return Ok(()),
         };
         let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
-        // The past goes before what is written now has to wait.
+        // Drop the history rather than make current writes wait.
         let retention = match is_short && !is_damaged(&newest) {
             true => Retention::NEWEST,
             false => self.config().retention,
         };
         let kept = retention.keeps(beginning, position.tail, &bases, self.env().wall());
-        // What is newer may be on its way to become the journal's; of what came to nothing, only the newest stay.
+        // A newer base may be about to become the journal's. Keep only the newest few, since the others were abandoned.
         let newer = held.iter().rev().filter(|b| b.at() > base.at());
         let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_MAX || left_over.contains(&b.name);
         let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();
         let journals = base.name;
         let keeps = move |name: BaseName| match name.at > journals.at {
             true => !stale.contains(&name),
-            // The journal's may be on its way.
+            // Keep the journal's base even if it is still being received.
             false => name == journals || (name.at >= kept.from && bases_kept.contains(&name)),
         };
         let gone = self.bases().retain(keeps).await;
@@ -90,11 +90,11 @@ impl Node {
                 "removed old bases"
             );
         }
-        // Where nothing is written, there are leases that are renewed: their entries go, too.
+        // Continue even if `kept.from` equals the beginning: an idle journal has lease renewals to trim.
         if kept.from < beginning || self.storage.starts().len() < 2 {
             return Ok(());
         }
-        // The one that the log will begin with, and the newest: whoever needs what goes begins with one of them.
+        // Check the base at the log's new beginning, and the newest base. A reader of the trimmed part must start from one of them.
         let oldest = bases.iter().find(|b| b.at() == kept.from);
         for needed in oldest.into_iter().chain([&newest]) {
             if planted::on("h19_trims_without_the_base") {
@@ -113,7 +113,7 @@ impl Node {
         self.trim_to(kept.from).await
     }
 
-    /// Has the log begin as late as it can with everything from `from` on still in it.
+    /// Trims as much of the log as possible while keeping everything from `from` on.
     async fn trim_to(&self, from: Offset) -> Result<(), String> {
         let first_kept = match self
             .index(Seek::Offset(from), 1)

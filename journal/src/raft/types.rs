@@ -1,4 +1,4 @@
-//! openraft's types as this journal has them, and their bytes.
+//! Defines this journal's openraft types, and converts them to and from their disk and wire forms.
 
 use crate::append::Verdict;
 use crate::segment;
@@ -15,8 +15,7 @@ use std::io;
 /// The only place that names the runtime under openraft.
 pub(super) type Runtime = openraft_rt_tokio::TokioRuntime;
 
-/// An application entry: an encoded [`crate::append::Command`]. Never re-encoded on its way from the
-/// proposal to the disk and to the peers.
+/// An application entry: an encoded [`crate::append::Command`]. It reaches the disk and the peers without being encoded again.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Data(pub(super) Bytes);
 
@@ -53,8 +52,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// Whether more than half of the voters of each of `configs` are as `counts` says: two sets while the membership changes, and
-/// each must carry it.
+/// Whether `counts` holds for a majority of each of `configs`. There are two sets while the membership changes.
 pub(super) fn carried(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
     configs
         .iter()
@@ -166,7 +164,7 @@ pub(super) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Me
     Membership::new(configs, nodes).map_err(io::Error::other)
 }
 
-/// An entry's kind and payload, as disk and wire hold them.
+/// Returns an entry's kind and payload in their disk and wire form.
 fn parts(entry: &Entry) -> (segment::RecordKind, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (segment::RecordKind::Blank, Bytes::new()),
@@ -207,7 +205,7 @@ const WIRE_BLANK: u32 = 0;
 const WIRE_NORMAL: u32 = 1;
 const WIRE_MEMBERSHIP: u32 = 2;
 
-/// An entry of term 1 that says nothing, for tests.
+/// Returns a blank entry of term 1, for tests.
 #[cfg(test)]
 pub(super) fn blank(index: u64) -> Entry {
     Entry {

@@ -1,4 +1,5 @@
-//! What a journal uses of its quota. The leader decides alone, by its own disk and clock: a quota only refuses or delays proposals.
+//! Tracks a journal's use of its quota. The leader decides alone, by its own disk and clock, since a quota only refuses or delays
+//! proposals.
 
 use super::config::ProposeError;
 use super::node::Node;
@@ -15,7 +16,7 @@ const MEASURE_PAUSE_FACTOR: u32 = 50;
 /// The longest such pause.
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A journal's quota, and its use of it. Pure.
+/// A journal's quota and its use. It is pure.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     /// The limits.
@@ -41,7 +42,7 @@ impl Usage {
         self.measured_bytes.saturating_add(added.unwrap_or(0))
     }
 
-    /// What the use will be once the stream has reached `tail`. So an append also counts those that are under way before it.
+    /// Returns the use once the stream has reached `tail`. An append thus also counts the appends in flight before it.
     pub(super) fn at(self, tail: Offset) -> Usage {
         Usage { tail, ..self }
     }
@@ -54,7 +55,7 @@ impl Usage {
         }
     }
 
-    /// Whether half of what the quota leaves beside the newest base is used. The other half lasts while a compaction runs.
+    /// Whether the journal has used half of the quota that its newest base leaves. The other half lasts while a compaction runs.
     pub(super) fn is_short(&self, base_bytes: u64) -> bool {
         self.quota
             .disk_bytes
@@ -92,7 +93,7 @@ impl Node {
         }
     }
 
-    /// Measures what the journal takes of the disk, if that is due or writes wait for it.
+    /// Measures the journal's disk use, if a measurement is due or writes are waiting for space.
     pub(super) async fn measure_disk(&self) -> io::Result<()> {
         let (before, began) = (*self.usage(), self.env().now());
         if began < before.measure_at && before.admits_data().is_ok() {
@@ -119,7 +120,7 @@ impl Node {
         Ok(())
     }
 
-    /// Bytes of the bases that this node holds whole.
+    /// The total size of this node's complete bases.
     pub fn bases_bytes(&self) -> u64 {
         self.bases().held().borrow().iter().map(|base| base.bytes).sum()
     }

@@ -1,4 +1,4 @@
-//! From verdicts and errors to answers.
+//! Converts verdicts and errors to responses.
 
 use crate::append::{Position, Refused, Session, WriterState};
 use crate::raft::ProposeError;
@@ -8,9 +8,9 @@ use redoubt_types::Epoch;
 use std::time::Duration;
 use v1::Reason;
 
-/// When to ask again after an answer that a moment changes.
+/// The retry delay after a brief refusal.
 const SOON: Duration = Duration::from_millis(50);
-/// When to ask again where a person may have to make room.
+/// The retry delay when an administrator may have to free space.
 const WHEN_FULL: Duration = Duration::from_millis(500);
 
 pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal {

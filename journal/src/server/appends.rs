@@ -1,4 +1,4 @@
-//! A writer's stream of appends.
+//! Serves a writer's stream of appends.
 
 use super::answer::{invalid, not_proposed};
 use super::journal::{check, unexpected};
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-/// Bytes that one stream may have proposed and not had answered. A follower answers a heartbeat only after it has synced all entries before
-/// it, and a leader that waits too long for those answers refuses proposals.
+/// The maximum bytes that one stream may have proposed without a response. A follower responds to a heartbeat only after it has synced all
+/// earlier entries, and a leader that waits too long for those responses refuses proposals.
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Answers each request once, in order.
@@ -21,13 +21,12 @@ pub(super) fn answer(
     node: Arc<Node>,
     mut requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
-    // Proposed by one task, in the order of the stream; answered in the same order as verdicts come. The
-    // bound between the two is also the bound on what one stream may have in flight.
+    // One task proposes in stream order, and the responses follow in the same order. The channel between them also limits the entries that
+    // a stream has in flight.
     let (tx, rx) = mpsc::channel(2 * APPEND_WINDOW_ENTRIES);
     let room = Arc::new(Semaphore::new(PROPOSED_BYTES_MAX));
     let proposing = node.env().clone().spawn(async move {
-        // What can't be decoded can't be answered by its id: it ends the stream, with its reason, behind the
-        // answers to all before it.
+        // An undecodable request has no id to respond to. Its error ends the stream, after the responses to all earlier requests.
         while let Some(request) = requests.next().await {
             let (broken, step) = match request {
                 Ok(request) => {
@@ -81,7 +80,7 @@ fn entry_of(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
     })
 }
 
-/// Proposes one append; the proposal's place in the log is settled when this returns.
+/// Proposes one append. Its order in the log is fixed when this returns.
 async fn propose(node: &Node, request: v1::AppendRequest) -> Result<Proposed, v1::Refusal> {
     check(node, &request.cluster_id, &request.journal)?;
     let entry = entry_of(request.entry).map_err(invalid)?;

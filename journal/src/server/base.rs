@@ -1,4 +1,4 @@
-//! Bases at the edge of a node: read, taken, made the journal's; and whose turn it is to make one.
+//! Serves the calls that read, upload and commit bases, and those that schedule compaction.
 
 use super::answer::{invalid, not_proposed, refusal, refused};
 use super::host::OpenCopy;
@@ -19,11 +19,11 @@ use v1::Reason;
 use v1::get_base_response::Event;
 use v1::put_base_response::Outcome;
 
-/// Bytes of what is told to people, at most; of a replay's name.
+/// The maximum length of a message or a replay's name.
 const TEXT_BYTES_MAX: usize = 1024;
-/// Live replicas that a replay names as differing, at most.
+/// The maximum number of divergent replicas in a replay's report.
 pub(super) const DIFFERING_MAX: usize = 64;
-/// Answers that wait for a sender of a base to read them.
+/// The number of responses that are queued for the sender of a base.
 const ANSWERS_AHEAD: usize = 16;
 
 pub(super) type Got = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
@@ -48,7 +48,7 @@ fn not_put(e: &PutError) -> v1::Refusal {
     refusal(reason, e.to_string())
 }
 
-/// The RDB of a base from a byte on.
+/// Streams a base's RDB from the requested byte on.
 pub(super) fn get(node: Arc<Node>, account: Arc<Account>, r: v1::GetBaseRequest) -> Got {
     let asked = check(&node, &r.cluster_id, &r.journal).and_then(|()| {
         let name = r
@@ -90,7 +90,7 @@ pub(super) fn get(node: Arc<Node>, account: Arc<Account>, r: v1::GetBaseRequest)
     stream::unfold(Some((node, account, name, r.start.unwrap_or(r.from))), next).boxed()
 }
 
-/// The bases held here that a moment of the past can be restored from.
+/// Lists this node's bases from which a restore can start.
 pub(super) async fn list(node: &Node, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
     let (beginning, _) = node.begins_at();
     let (bases, refused) = match check(node, &r.cluster_id, &r.journal) {
@@ -104,7 +104,7 @@ pub(super) async fn list(node: &Node, r: &v1::ListBasesRequest) -> v1::ListBases
     }
 }
 
-/// Takes a base, whose `first` part has been read.
+/// Receives a base, whose `first` part has been read.
 pub(super) fn put(copy: &OpenCopy, first: NextPart, parts: Streaming<v1::PutBaseRequest>) -> Put {
     let (answers, told) = mpsc::channel(ANSWERS_AHEAD);
     let (closed, taken) = (copy.closed(), take(copy.node.clone(), first, parts, answers));
@@ -159,7 +159,7 @@ async fn take(
             let written = incoming.write(chunk.bytes).await;
             let (rest, durable) = written.map_err(|e| not_put(&e))?;
             incoming = rest;
-            // Nobody waits for it: a sender that does not read is no reason to stop.
+            // Don't wait: a sender that does not read its responses must not stop the transfer.
             if let Some(durable) = durable {
                 drop(answers.try_send(Outcome::Stored(durable)));
             }
@@ -170,7 +170,7 @@ async fn take(
         Ok(()) => Outcome::Held(true),
         Err(refused) => Outcome::Refused(refused),
     };
-    // Whoever gave it may have left.
+    // The sender may have disconnected.
     drop(answers.send(outcome).await);
 }
 
@@ -190,7 +190,7 @@ async fn begin(
     };
     check(node, &start.cluster_id, &start.journal)?;
     let base = base_of(start.base.as_ref())?;
-    // What is older than the journal's base can never be in its place: not worth the transfer.
+    // A base that is not newer than the journal's can never replace it, so skip the transfer.
     if let Some(current) = node.state().admission.base()
         && base.at() <= current.at()
         && base.name != current.name
@@ -227,7 +227,7 @@ fn base_of(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     Ok(base)
 }
 
-/// Makes a base the journal's.
+/// Makes a base the journal's base.
 pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
     let base = base_of(r.base.as_ref())?;
@@ -257,7 +257,7 @@ pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), 
     }
 }
 
-/// Hears of a replay that could fold, or does.
+/// Handles a replay's offer to compact, and returns whether that replay has the turn.
 pub(super) async fn offer(
     node: &Node,
     board: &ReplicaBoard,
@@ -279,8 +279,8 @@ pub(super) async fn offer(
         v1::FoldState::Done => Folding::Done,
         v1::FoldState::Idle | v1::FoldState::Unspecified => Folding::Idle,
     };
-    // A replay without a replica compares with another replay's. Where those listen on loopback, the address would lead the serving cell's
-    // replay to its own master. So it comes last.
+    // A replay without a replica compares with another replay's replica. If that one listens on loopback, its address would lead the
+    // serving cell's replay to its own master. So such a replay comes last.
     let load = match r.load {
         0 if board.has_one_on_loopback(node.env()) => Offer::LAST_RESORT,
         load => load,
@@ -295,7 +295,7 @@ pub(super) async fn offer(
     node.hear_offer(offer).map_err(not_proposed)
 }
 
-/// Asks for a fold.
+/// Requests a compaction.
 pub(super) fn compact(node: &Node, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
     match node.want_fold().map_err(not_proposed)? {

@@ -1,7 +1,7 @@
-//! What cells last said of themselves, and which one is to take over: in the leader's memory only.
+//! Keeps the cells' latest reports in the leader's memory, and picks the cell that should take over.
 //!
-//! Decides nothing that the promise rests on. Who may write is the log's to say; this is about who *should*: the cell that a person
-//! named, or whose server is nearest to the tail.
+//! No guarantee depends on this module, since the log decides which cell may write. It only prefers the cell that an administrator named,
+//! or the one whose server is nearest to the tail.
 
 use crate::append::WriterState;
 use redoubt_proto::v1;
@@ -10,23 +10,23 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Cells remembered at most; the one heard of longest ago goes first.
+/// The maximum number of cells that are remembered. The cell with the oldest report is dropped first.
 const CELLS_MAX: usize = 64;
-/// Age at which a cell's word says nothing about now: it reports twice a second.
+/// The age at which a cell's report is outdated. A cell reports twice a second.
 const FRESH: Duration = Duration::from_secs(2);
 /// Age at which a cell is forgotten.
 const FORGOTTEN: Duration = Duration::from_secs(60);
-/// How long the cell that is to take over may take to catch up. The writer serves meanwhile.
+/// How long the successor may take to catch up. The writer serves meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover keeps others from taking the lease.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
-/// How long a cell that is nearer to the tail may leave a free lease before others get it.
+/// How long a free lease is reserved for a cell that is nearer to the tail.
 const NEAREST_FIRST: Duration = Duration::from_millis(150);
 
-/// A handover that was asked for.
+/// A requested handover.
 #[derive(Clone, Copy)]
 struct HandOver {
-    /// The epoch that is to end.
+    /// The epoch that must end.
     epoch: Epoch,
     to: HolderId,
     until: BootTime,
@@ -35,17 +35,18 @@ struct HandOver {
 #[derive(Default)]
 struct Board {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
-    /// A handover that begins once the next cell's server holds this offset. Writes would stop for as long as a stalled replay takes.
+    /// A handover that begins once the successor's server has reached this offset. An earlier start would stop writes for as long as its
+    /// replay stalls.
     catching_up: Option<(HandOver, Offset)>,
     hand_over: Option<HandOver>,
-    /// The epoch whose lease was found to be free, and when first.
+    /// The epoch whose lease was found free, and the first time that it was.
     free: Option<(Epoch, BootTime)>,
-    /// The newest epoch whose holder said that it had ended to serve, and when that was by its wall clock.
+    /// The newest epoch whose holder reported that it had stopped serving, and the time by the holder's wall clock.
     ended: Option<(Epoch, WallTime)>,
 }
 
 impl Board {
-    /// Begins the handover that waits, if its cell has caught up in time.
+    /// Begins the waiting handover, if its cell has caught up in time.
     fn begin_hand_over(&mut self, now: BootTime) {
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
             let next = self.cells.get(&planned.to.get());
@@ -59,7 +60,7 @@ impl Board {
     }
 }
 
-/// The cells.
+/// The cells' reports and the planned handover.
 #[derive(Default)]
 pub(super) struct Cells(Mutex<Board>);
 
@@ -68,10 +69,10 @@ impl Cells {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A cell tells how it is.
+    /// Records a cell's report.
     pub(super) fn put(&self, cell: v1::Cell, now: BootTime) {
         let mut board = self.board();
-        // A proxy that was started again is the same cell.
+        // A restarted proxy is still the same cell.
         let is_it = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
         board
             .cells
@@ -89,7 +90,7 @@ impl Cells {
         }
     }
 
-    /// All that were heard of, with the age of their words.
+    /// Returns all known cells, with the age of their reports.
     pub(super) fn all(&self, now: BootTime) -> Vec<v1::CellStatus> {
         let status = |(cell, at): &(v1::Cell, BootTime)| v1::CellStatus {
             cell: Some(cell.clone()),
@@ -98,11 +99,11 @@ impl Cells {
         self.board().cells.values().map(status).collect()
     }
 
-    /// Has the writer of `epoch`, `from`, hand over to the cell called `to`, or to the one that is nearest to the tail, as soon as
-    /// that cell's server has reached `tail`.
+    /// Plans a handover from `from`, the writer of `epoch`, and returns the successor. That is the cell named `to`, or else the one nearest
+    /// to the tail. The handover begins once the successor's server has reached `tail`.
     ///
     /// # Errors
-    /// A sentence: why no cell can take over.
+    /// When no cell can take over.
     pub(super) fn plan(
         &self,
         (epoch, from, tail): (Epoch, HolderId, Offset),
@@ -143,24 +144,24 @@ impl Cells {
         Ok(chosen)
     }
 
-    /// Whether the writer of `epoch` is to hand over now.
+    /// Whether the writer of `epoch` must hand over now.
     pub(super) fn hands_over(&self, epoch: Epoch, now: BootTime) -> bool {
         let planned = self.board().hand_over;
         planned.is_some_and(|planned| planned.epoch == epoch && now < planned.until)
     }
 
-    /// Whether `asking` is to have the lease as soon as the writer of `epoch` has given it back.
+    /// Whether `asking` should get the lease as soon as the writer of `epoch` has released it.
     pub(super) fn is_next(&self, asking: HolderId, epoch: Epoch, now: BootTime) -> bool {
         let planned = self.board().hand_over;
         planned.is_some_and(|planned| planned.to == asking && planned.epoch == epoch && now < planned.until)
     }
 
-    /// The holder of `epoch` had ended to serve `at` its wall clock.
+    /// Records that the holder of `epoch` stopped serving at `at`, by its own wall clock.
     pub(super) fn ends(&self, epoch: Epoch, at: WallTime) {
         self.board().ended = Some((epoch, at));
     }
 
-    /// When the holder of `epoch` had, if it said so to this leader.
+    /// Returns when the holder of `epoch` stopped serving, if it reported that to this leader.
     pub(super) fn ended(&self, epoch: Epoch) -> Option<WallTime> {
         self.board()
             .ended
@@ -168,17 +169,17 @@ impl Cells {
             .map(|(_, at)| at)
     }
 
-    /// How long `asking` has to leave the free lease of `writer` to another cell.
+    /// Returns how long `asking` must leave the free lease of `writer` to another cell.
     pub(super) fn yields(&self, asking: HolderId, writer: &WriterState, now: BootTime) -> Option<Duration> {
         let (mut board, epoch) = (self.board(), writer.epoch);
         if let Some(planned) = board.hand_over.filter(|p| p.epoch == epoch && now < p.until) {
             return (planned.to != asking).then(|| planned.until.since(now));
         }
         if writer.holder == asking && !writer.released {
-            // It goes on with its own server, which nobody is nearer than.
+            // The writer continues with its own server, and no other server is nearer to the tail.
             return None;
         }
-        // Whoever tells nothing of a server of its own has none that could be behind.
+        // A claimant that has reported no server has none that could lag.
         let own = board.cells.get(&asking.get())?.0.offset;
         let since = match board.free {
             Some((of, since)) if of == epoch => since,
@@ -189,7 +190,7 @@ impl Cells {
         };
         let until = since.plus(NEAREST_FIRST);
         let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
-            // What the last writer holds beyond the tail is nobody's.
+            // Ignore the last writer: its server's bytes beyond the tail are not in the journal.
             cell.holder != asking.get()
                 && cell.holder != writer.holder.get()
                 && cell.unfit.is_empty()
@@ -257,7 +258,7 @@ mod tests {
         assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST), at(20)), None);
         assert!(cells.yields(id(1), &writer(Epoch::FIRST), at(20)).is_some());
         assert!(cells.yields(id(3), &writer(Epoch::FIRST), at(20)).is_some());
-        // Whoever was named may have died.
+        // The named cell may have died.
         assert!(!cells.hands_over(Epoch::FIRST, at(6000)));
         assert_eq!(cells.yields(id(1), &writer(Epoch::FIRST), at(6000)), None);
     }
@@ -287,9 +288,9 @@ mod tests {
         assert!(cells.yields(id(2), &writer(Epoch::FIRST), at(100)).is_some());
         assert_eq!(cells.yields(id(3), &writer(Epoch::FIRST), at(100)), None);
         assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST), at(250)), None);
-        // A writer that is no cell does not wait for one.
+        // A writer that is not a cell waits for no cell.
         assert_eq!(cells.yields(id(4), &writer(Epoch::FIRST), at(100)), None);
-        // One that nothing was heard of lately keeps nobody waiting.
+        // A cell without a recent report delays no other cell.
         assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST.next()), at(9000)), None);
     }
 }

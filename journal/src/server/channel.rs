@@ -1,4 +1,4 @@
-//! Connections over the network seam, as tonic wants them.
+//! Adapts the connections of the network interface to tonic.
 
 use super::gate::Accepted;
 use super::quota::Peer;
@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// A channel to a peer at `address` (`host:port`), connected when it is first used, and again when it breaks.
+/// Returns a channel to the peer at `address` (`host:port`). It connects on first use, and again after a failure.
 pub(crate) fn channel(env: &Env, address: &str) -> Channel {
     let (env, address) = (env.clone(), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {
@@ -41,37 +41,40 @@ pub(crate) fn channel(env: &Env, address: &str) -> Channel {
         .connect_with_connector_lazy(connector)
 }
 
-/// Bytes that every HTTP/2 client begins with: the preface, and the head of its settings.
+/// The bytes that every HTTP/2 client sends first: the preface and the header of its settings.
 const GREETING_BYTES: usize = 24 + 9;
 const _: () = assert!(GREETING_BYTES <= frames::GREETING.len());
 
-/// An accepted connection, which breaks when the life that it was accepted in is over: the server's tasks outlive the server,
-/// and would go on to answer for a node that has ended. It also breaks when its other side does not begin: HTTP/2 asks only
-/// those who have greeted whether they are there. And it breaks when it is evicted from the lobby, or closed for the readers' budget.
+/// An accepted connection, which breaks in three cases:
+///
+/// - The run of the node that accepted it ends. The server's tasks outlive the server, and would otherwise respond for a node that has
+///   ended.
+/// - The peer sends no greeting in time. HTTP/2's keepalives begin only after the greeting.
+/// - It is evicted from the lobby, or closed for the readers' budget.
 pub(super) struct Incoming {
     conn: Box<dyn Conn>,
     peer: Arc<Peer>,
     over: BoxFuture<'static, ()>,
     greeting: Option<Greeting>,
-    /// Where the connection goes if its first byte says so. `None` after that byte.
+    /// The destination of the connection if its first byte announces frames. It is `None` after that byte.
     to_frames: Option<mpsc::Sender<Framed>>,
 }
 
 /// A connection that was taken away from gRPC, because it begins like the greeting of [`frames`].
 pub(super) struct Framed {
     pub(super) conn: Incoming,
-    /// What was read from it already.
+    /// The bytes that were already read from it.
     pub(super) first_bytes: Vec<u8>,
 }
 
-/// A greeting that is not whole yet.
+/// An incomplete greeting.
 struct Greeting {
     bytes: usize,
     late: Timer,
 }
 
 impl Incoming {
-    /// `life` is over when its sender is dropped.
+    /// Wraps `accepted`. The connection breaks when the sender of `life` is dropped.
     pub(super) fn new(
         env: &Env,
         accepted: Accepted,
@@ -162,7 +165,7 @@ impl AsyncRead for Incoming {
         {
             let (conn, first_bytes) = (self.take(), buf.filled()[before..].to_vec());
             buf.set_filled(before);
-            // Without room the connection closes, and the leader tries gRPC.
+            // If the queue is full, the connection closes and the leader tries gRPC.
             drop(to_frames.try_send(Framed { conn, first_bytes }));
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

@@ -1,7 +1,7 @@
-//! When a copy that hears no leader stands for election. Pure.
+//! Decides when a copy that hears no leader stands for election. This module is pure.
 //!
 //! A failed node leaves many journals without a leader at once, and every vote costs two syncs. Repeating all those elections at a fixed
-//! pace could keep a busy disk too slow for any of them. So the first attempt goes by rank, and later ones spread out at random.
+//! interval could keep a busy disk too slow for any of them. So the first attempt goes by rank, and later ones spread out at random.
 
 use redoubt_types::BootTime;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The silence after which the preferred follower stands for election. By then the others grant pre-votes.
 pub(super) const PATIENCE: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
-/// How much longer each further follower waits. More than a beat, so that two rarely split the vote.
+/// How much longer each further follower waits. It exceeds the heartbeat interval, so two followers rarely split the vote.
 const RANK_STEP: Duration = Duration::from_millis(400);
 /// How much each failed attempt widens the range of the next wait.
 const SPREAD_STEP: Duration = Duration::from_millis(750);
@@ -24,7 +24,7 @@ pub(super) struct ElectionTimer {
 }
 
 impl ElectionTimer {
-    /// For a copy that last heard a leader at `heard`, and has `rank` followers before it.
+    /// Returns the timer of a copy that last heard a leader at `heard`, and has `rank` followers before it.
     pub(super) fn new(heard: BootTime, rank: u32, term: u64) -> Self {
         ElectionTimer {
             due: heard.plus(PATIENCE + RANK_STEP * rank),
@@ -33,7 +33,7 @@ impl ElectionTimer {
         }
     }
 
-    /// Whether to stand now. A new `term` shows that an election is under way, which gets its time first.
+    /// Whether to stand for election now. A new `term` shows that another election is under way, which gets time to finish first.
     pub(super) fn is_due(&mut self, term: u64, now: BootTime, random: impl FnOnce() -> u64) -> bool {
         let is_under_way = std::mem::replace(&mut self.term, term) != term;
         if !is_under_way && now < self.due {
@@ -53,7 +53,7 @@ impl ElectionTimer {
 mod tests {
     use super::*;
 
-    /// The milliseconds at which a copy stands, if chance always picks the longest wait and another stands at `other_at`.
+    /// Returns the milliseconds at which a copy stands, if the random wait is always the longest and another copy stands at `other_at`.
     fn attempts(rank: u32, other_at: u64) -> Vec<u64> {
         let mut timer = ElectionTimer::new(BootTime::default(), rank, 0);
         let at = |ms| BootTime::new(Duration::from_millis(ms));

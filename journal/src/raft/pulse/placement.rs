@@ -1,4 +1,5 @@
-//! Which node should lead a named journal. Pure. All nodes compute the same preference, so leaders spread without a coordinator.
+//! Decides which node should lead a named journal. All nodes compute the same preference, so leaders spread without a coordinator. This
+//! module is pure.
 
 use crate::raft::condition::Condition;
 use crate::raft::types::Membership;
@@ -7,13 +8,13 @@ use redoubt_types::limits::ELECTION_TIMEOUT_MAX;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a follower must be level before it is asked to lead.
+/// How long a follower must be up to date before it is asked to lead.
 const PROBATION: Duration = Duration::from_secs(5);
-/// The same after its disk was slow or full, or after it was asked before: a leadership must not swing between two nodes.
+/// The probation after its disk was slow or full, or after it was asked before. It keeps the leadership from flapping between two nodes.
 const LONG_PROBATION: Duration = Duration::from_secs(30);
 
-/// The voters, in the order in which they should lead the journal `number`. Second choices rotate too, so the other nodes share the
-/// journals of one that fails.
+/// Returns the voters in the order in which they should lead the journal `number`. Second choices rotate too, so the remaining nodes share
+/// the journals of a failed node.
 pub(super) fn preference(membership: &Membership, number: u64) -> Vec<u64> {
     let mut voters: Vec<u64> = membership.voter_ids().collect();
     voters.sort_by_key(|id| membership.get_node(id).map(|peer| &peer.name));
@@ -25,7 +26,7 @@ pub(super) fn preference(membership: &Membership, number: u64) -> Vec<u64> {
     voters
 }
 
-/// From when each follower may be asked to lead.
+/// The earliest time at which each follower may be asked to lead.
 #[derive(Debug, Default)]
 pub(super) struct Probation(BTreeMap<u64, Follower>);
 
@@ -42,7 +43,7 @@ impl Follower {
 }
 
 impl Probation {
-    /// Notes a follower's echo.
+    /// Records a follower's response to a group heartbeat.
     pub(super) fn note(&mut self, id: u64, is_level: bool, condition: Condition, now: BootTime) {
         let follower = self.0.entry(id).or_insert(Follower {
             heard_at: now,
@@ -95,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_follower_leads_only_after_it_was_well_for_a_while() {
-        // The first beat at which it passes, four to the second, with something else than a good echo at beats 8 to 12.
+        // Returns the first heartbeat, at four a second, at which the follower passes. Heartbeats 8 to 12 get the response `echo`.
         let passes = |echo: Option<(bool, Condition)>| {
             let mut probation = Probation::default();
             (0..1000).find(|beat| {

@@ -1,4 +1,4 @@
-//! What a node answers its peers while it repairs a log.
+//! Serves peers while a node repairs its log.
 
 use super::{Others, fetched, lock};
 use crate::raft::addresses::Caller;
@@ -12,11 +12,11 @@ use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
 use std::sync::{Arc, Mutex, Weak};
 use tonic::{Request, Response, Status, Streaming};
 
-/// What a node answers while its gaps are being closed.
+/// The Raft service of a node under repair.
 pub struct RepairService {
     pub(super) caller: Caller,
     pub(super) others: Arc<Mutex<Others>>,
-    /// Weak: a connection that outlives the repair must not keep the directory locked.
+    /// A weak reference, because a connection that outlives the repair must not keep the directory locked.
     pub(super) salvage: Weak<Mutex<Salvage>>,
 }
 
@@ -30,11 +30,11 @@ impl RepairService {
         let records = salvage
             .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
             .map_err(|e| e.to_string())?;
-        // Its end says nothing while something is missing.
+        // Send no last record: the end of a log with gaps proves nothing.
         fetched(records, before, None, salvage.committed_end())
     }
 
-    /// Who it is, and whom it knows: nodes that are all being repaired find each other by that.
+    /// Returns this node's identity and the members that it knows. Nodes that are all under repair find each other this way.
     fn met(&self, request: &v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
         let to = request.envelope.as_ref().map_or(0, |e| e.to_node);
         let meant = request.envelope.as_ref().map(|e| v1::RaftEnvelope {
@@ -52,7 +52,7 @@ impl RepairService {
     }
 }
 
-/// The answer to everything else: as that of a node that is not there.
+/// Returns the status of an unreachable node, for all other requests.
 fn not_now<T>() -> Result<Response<T>, Status> {
     Err(Status::unavailable("this node is repairing its log"))
 }

@@ -1,4 +1,4 @@
-//! Which records of another node are taken for the missing ones.
+//! Tests which of a peer's records are accepted as the missing ones.
 
 use super::*;
 use crate::segment::{Execution, OpenError};
@@ -21,7 +21,7 @@ fn record(term: u64, index: u64) -> LogRecord {
     }
 }
 
-/// The gap that record `lost` leaves in a log of records 0 to 9, of these terms.
+/// Returns the gap that the loss of record `lost` leaves in a log of records 0 to 9, which have these terms.
 fn gap(terms: [u64; 10], lost: u64) -> Gap {
     let files = SimFiles::new(1);
     let env = Env::real().with_files(Arc::new(files.clone()));
@@ -64,12 +64,12 @@ fn id(term: u64, index: u64) -> LogId {
     }
 }
 
-/// The answer of a node with these records behind `before`.
+/// Returns the response of a node that has `records` after `before`.
 fn answer(before: (u64, u64), records: Vec<LogRecord>, committed_end: u64) -> v1::RaftFetchResponse {
     fetched(records, Some(id(before.0, before.1)), None, committed_end).unwrap()
 }
 
-/// A log whose records are of these terms.
+/// Returns a log whose records have these terms.
 fn log(terms: [u64; 10]) -> impl Fn(u64) -> Option<LogId> + Copy {
     move |index| terms.get(index as usize).map(|term| id(*term, index))
 }
@@ -91,7 +91,7 @@ fn a_committed_record_is_the_missing_one() {
 
 #[test]
 fn h07_a_record_that_may_yet_be_replaced_is_not_taken() {
-    // It could be of term 1 or 2: whoever has one of them may have another one than this node acknowledged.
+    // The lost record may be of term 1 or 2, so the peer's record may not be the one that this node acknowledged.
     let gap = gap([1, 1, 1, 1, 2, 2, 3, 3, 3, 3], 4);
     let took = take(gap, answer((1, 3), vec![record(2, 4)], 4));
     assert!(took.unwrap_err().contains("to be committed"));
@@ -107,7 +107,7 @@ fn a_record_of_a_known_term_is_the_missing_one_also_before_it_is_committed() {
 #[test]
 fn h07_only_a_committed_record_of_a_later_term_tells_that_what_is_missing_was_removed() {
     let gap = gap([1; 10], 4);
-    // A leader that was cut off has it, and it will be replaced; what this node lost is committed.
+    // An isolated leader has this record, and it will be replaced. The record that this node lost is committed.
     for committed_end in [3, 4] {
         let refused = take(gap, answer((1, 3), vec![record(2, 4)], committed_end));
         assert!(
@@ -119,7 +119,7 @@ fn h07_only_a_committed_record_of_a_later_term_tells_that_what_is_missing_was_re
     let took = wanted.take(answer((1, 3), vec![record(2, 4)], 5), NONE);
     assert_eq!(took, Ok(Taken::All));
     assert_eq!((wanted.records.len(), wanted.gap.end_wanted(|| 0)), (0, 4));
-    // The same, seen from the records before.
+    // The same case, detected at the record before the gap.
     let terms = [1; 10];
     for (committed_end, taken) in [(3, false), (4, true)] {
         let mut wanted = Wanted::new(gap, 0);
@@ -139,7 +139,7 @@ fn h07_another_history_is_not_taken() {
         wanted.take(answer((1, 3), vec![record(2, 4)], 10), log(terms)),
         Ok(Taken::Part)
     );
-    // From where both agree, what stands here in between is replaced.
+    // This node's records are replaced from the point where both logs agree.
     assert_eq!(wanted.next(), 3);
     let took = wanted.take(answer((1, 2), vec![record(1, 3), record(2, 4)], 10), log(terms));
     assert_eq!(took, Ok(Taken::All));
@@ -168,7 +168,7 @@ fn a_log_that_ends_earlier_tells_where_both_part() {
 fn h07_nothing_is_said_to_be_removed_while_a_record_before_is_missing() {
     let gap = gap([1; 10], 8);
     let shorter = |index| fetched(vec![], None, Some(id(2, index)), 10).unwrap();
-    // Record 4 is missing too. What a peer has there may be that record, or what came after its removal.
+    // Record 4 is missing too. The peer's record there may be the same one, or its replacement after a truncation.
     let holey = |index| log([1; 10])(index).filter(|id| id.index != 4);
     for index in [4, 5] {
         let refused = Wanted::new(gap, 0).take(shorter(index), holey);
@@ -179,7 +179,7 @@ fn h07_nothing_is_said_to_be_removed_while_a_record_before_is_missing() {
 
 #[test]
 fn h07_what_one_peer_could_not_prove_is_not_proven_by_another() {
-    // Records 4 to 6 are missing. One peer has two of them, committed, and was cut off with a later record of its own.
+    // Records 4 to 6 are missing. One peer has two of them, committed, and then wrote a record of a later term while isolated.
     let mut gap = gap([1; 10], 6);
     gap = gap.stepped_back(4, 1, Some(id(1, 3)));
     let mut wanted = Wanted::new(gap, 0);
@@ -203,7 +203,7 @@ fn h07_what_one_peer_could_not_prove_is_not_proven_by_another() {
 fn what_one_peer_proved_is_kept_and_what_it_did_not_is_asked_of_the_next() {
     let gap = gap([1, 1, 1, 1, 1, 1, 1, 1, 1, 1], 9);
     assert!(gap.is_open_ended(), "only a mark stands behind it");
-    // There is room for more records than were lost: all of the log is taken.
+    // The gap has space for more records than were lost, so the whole log is fetched.
     let mut wanted = Wanted::new(gap, 12);
     let first = answer((1, 8), vec![record(1, 9), record(1, 10)], 10);
     assert_eq!(wanted.take(first, NONE), Ok(Taken::Part));

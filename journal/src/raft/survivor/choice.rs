@@ -1,14 +1,14 @@
-//! Which of several directories lost least. Pure.
+//! Picks the directory that lost least. This module is pure.
 
 use super::Survivor;
 
-/// Terms of one cluster are never this far apart, and those of a cluster that was made out of it always are: by [`super::TERMS_APART`].
+/// The terms of one cluster are never this far apart. Those of a recovered cluster always are, by [`super::TERMS_APART`].
 const ELECTIONS_MAX: u64 = 1 << 20;
 
-/// The place in `survivors` of the one that has all that any of them has of what was acknowledged; the first, of several.
+/// Returns the index of the survivor that has every acknowledged write that any of them has. The first one wins a tie.
 ///
 /// # Errors
-/// A sentence, when their logs are not of one cluster: then nothing tells which is further.
+/// When the list is empty, or the logs are of different clusters and so can't be compared.
 pub fn furthest(survivors: &[Survivor]) -> Result<usize, String> {
     let Some(first) = survivors.first() else {
         return Err("no directory was named".to_owned());
@@ -28,8 +28,7 @@ pub fn furthest(survivors: &[Survivor]) -> Result<usize, String> {
     Ok(best)
 }
 
-/// Whether both logs are of one cluster. One that was cut off while it was made a new cluster has the new one's id already, and the log that
-/// it had.
+/// Whether both logs belong to one cluster. After an interrupted recovery, a node has the new cluster id but still its old log.
 fn is_of_one_log(a: &Survivor, b: &Survivor) -> bool {
     let is_cut_off = || {
         let began_alike = a.began_as.is_some() && a.began_as == b.began_as;
@@ -71,7 +70,7 @@ mod tests {
             furthest(&all)
         };
         assert_eq!(of(&[(3, 10), (3, 12), (3, 11)]), Ok(1));
-        // Records of term 3 that no majority had were replaced by those of term 4.
+        // Records of term 4 replaced those records of term 3 that no majority had.
         assert_eq!(of(&[(3, 900), (4, 20)]), Ok(1));
         assert_eq!(of(&[(4, 20), (4, 20)]), Ok(0));
         assert!(of(&[]).is_err());

@@ -1,32 +1,32 @@
-//! How fast a journal grew at its end: all that can be said of how much was lost behind it. Pure.
+//! Measures how fast a journal grew at its end. That is the only basis for estimating how much was lost after it. This module is pure.
 
 use crate::append::Position;
 use redoubt_types::WallTime;
 use std::collections::VecDeque;
 
-/// What is looked back at.
+/// The length of the measured period.
 const SECONDS: u64 = 60;
 
-/// What was written in the last minute of a journal.
+/// The writes of a journal's last minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pace {
     /// Bytes of the stream.
     pub bytes: u64,
     /// Transactions.
     pub groups: u64,
-    /// Seconds from the first to the last of them, 60 at most; 0 when nothing was written.
+    /// The seconds from the first write to the last, at most 60. It is 0 if nothing was written.
     pub seconds: u64,
 }
 
-/// The positions at which the last seconds began.
+/// The journal's position at the start of each recent second.
 #[derive(Debug, Default)]
 pub(super) struct Recent(VecDeque<(u64, Position)>);
 
 impl Recent {
-    /// Bytes that were captured at `captured` stand behind `before`.
+    /// Records an append that was captured at `captured` and starts at `before`.
     pub(super) fn note(&mut self, captured: WallTime, before: Position) {
         let second = captured.ms() / 1000;
-        // Another writer's clock may be behind: what it wrote counts as no earlier than what came before.
+        // Another writer's clock may be behind, so an append never counts as earlier than its predecessor.
         if self.0.back().is_none_or(|(last, _)| second > *last) {
             self.0.push_back((second, before));
         }
@@ -36,7 +36,7 @@ impl Recent {
         }
     }
 
-    /// The pace up to `end`.
+    /// Returns the pace up to `end`.
     pub(super) fn pace(&self, end: Position) -> Pace {
         let (Some((first, from)), Some((last, _))) = (self.0.front(), self.0.back()) else {
             return Pace::default();
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(recent.pace(at(600)), minute);
         recent.note(WallTime::from_ms(1000), at(600));
         assert_eq!(recent.pace(at(600)), minute);
-        // Long silence, then one more.
+        // A long silence, then one more transaction.
         recent.note(WallTime::from_ms(9_000_000), at(600));
         let one = Pace {
             bytes: 100,

@@ -1,5 +1,4 @@
-//! However a new cluster is cut off while it is made, nothing of the log is lost, the node never votes alone in the old cluster, and the same
-//! again finishes it.
+//! Tests interrupted recoveries: the log loses nothing, the node never votes alone in the old cluster, and a repeat finishes the recovery.
 
 use super::*;
 use crate::append::{Acquire, AppendEntry, Genesis};
@@ -14,7 +13,7 @@ const DIR: &str = "/node";
 const OLD: ClusterId = ClusterId::new([1; 16]);
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 const TERM: u64 = 3;
-/// Membership, genesis, claim, and as many appends.
+/// The number of appends after the membership, the genesis and the claim.
 const APPENDS: u64 = 40;
 const END: LogEnd = LogEnd {
     term: TERM,
@@ -51,7 +50,7 @@ fn open(env: &Env) -> (Storage, Recovered) {
     Storage::open(env, Path::new(DIR), "n1", options(), metadata).unwrap()
 }
 
-/// The disk of one node of three that was killed.
+/// Returns the disk of a killed node of a three-node cluster.
 fn left() -> (SimFiles, Env) {
     let files = SimFiles::new(1);
     let env = Env::real().with_files(Arc::new(files.clone()));

@@ -1,4 +1,4 @@
-//! What a replay is told, and its limits.
+//! A replay's settings and limits.
 
 use redoubt_env::net::tls::{ClientFiles, ServerFiles};
 use redoubt_resp::psync::Auth;
@@ -9,12 +9,12 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How a replay is set up.
+/// The settings of a replay.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where replicas connect, `ip:port`; port 0 picks a free one. `none`: only over TLS.
+    /// The `ip:port` for replicas. Port 0 picks a free port, and `none` allows only TLS.
     pub listen: String,
-    /// Where they connect over TLS, and what they are shown.
+    /// The address for replicas that use TLS, and that port's certificate files.
     pub tls: Option<(String, ServerFiles)>,
     /// Which replicas are admitted.
     pub access: Access,
@@ -22,62 +22,62 @@ pub struct Config {
     pub endpoints: Vec<String>,
     /// The journal that is replayed.
     pub journal: JournalName,
-    /// The cluster it must belong to; `None` takes whichever the endpoints are of.
+    /// The expected cluster. `None` accepts the cluster that the endpoints belong to.
     pub cluster: Option<ClusterId>,
     /// This replay's name in `redoubt status`.
     pub name: String,
-    /// Where monitoring may read its metrics, `ip:port`.
+    /// Where the metrics are served.
     pub metrics: Option<redoubt_metrics::Place>,
-    /// What its ports share.
+    /// The options that all its ports share.
     pub ports: PortOptions,
-    /// How it makes new bases when it is its turn; `None`: it never does.
+    /// How it compacts when it has the turn. `None` turns compaction off.
     pub fold: Option<FoldConfig>,
 }
 
 /// Which replicas a replay admits. The default requires no password.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// The file with the password that replicas must show, on every port.
+    /// The file with the password that replicas must send, on every port.
     pub password_file: Option<PathBuf>,
-    /// Which certificates open the TLS port.
+    /// Which certificates the TLS port accepts.
     pub roles: PortRoles,
 }
 
-/// The scratch servers that RDBs are made with.
+/// The settings of the scratch servers, which write RDB files.
 #[derive(Clone, Debug)]
 pub struct ScratchConfig {
-    /// Their program: of the same make as the servers that are fed, and no older than the one that writes.
+    /// The server program. It must be the same product as the replicas, and no older than the master.
     pub server: PathBuf,
-    /// Modules that they load.
+    /// The modules to load.
     pub modules: Vec<PathBuf>,
-    /// Where they have their directories. As much room as one RDB needs.
+    /// The parent of their directories. It needs space for one RDB.
     pub dir: PathBuf,
 }
 
-/// How a replay folds.
+/// The settings of compaction.
 #[derive(Clone, Debug)]
 pub struct FoldConfig {
-    /// What it makes bases with.
+    /// The scratch server that writes the bases.
     pub scratch: ScratchConfig,
-    /// What is uploaded at most, bytes a second for one node after the other; `None`: as fast as it goes.
+    /// The maximum upload rate. The nodes get the base one after another. `None` means no limit.
     pub bytes_per_second_max: Option<NonZeroU64>,
     /// How to log in to the live server that a new base is compared with.
     pub auth: Option<Auth>,
-    /// How to speak TLS to them, if they do.
+    /// The TLS files for connections to live servers, if they use TLS.
     pub tls: Option<ClientFiles>,
 }
 
-/// Connections to one port at most; further ones are refused. Stock servers try again every second.
+/// The most connections to one port. Further connections are refused, and stock servers retry every second.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// Memory for the buffers of all links together.
 pub(crate) const LINKS_BYTES_MAX: usize = 192 << 20;
 /// The buffers of a link that reads far ahead, when its replica reads nothing.
 pub(crate) const LARGE_LINK_BYTES: usize = 5 << 20;
-/// Links that read far ahead at most.
+/// The most links that read far ahead.
 pub(crate) const LARGE_LINKS_MAX: usize = 12;
 /// The buffers of any other link, when its replica reads nothing.
 pub(crate) const SMALL_LINK_BYTES: usize = 512 << 10;
-/// The same while it sends a base, whose chunks are larger than entries.
+/// The buffers of such a link while it sends a base, whose chunks are larger than entries.
 pub(crate) const SMALL_BASE_LINK_BYTES: usize = 1536 << 10;
 /// A link whose write has waited this long is stalled. It is closed if a new link needs its memory.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
@@ -85,79 +85,78 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
 pub(crate) const CATCH_UP_POLL_EVERY: Duration = Duration::from_millis(100);
 /// How long the cells' servers are remembered while the leader names none, as during an election.
 pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
-/// Addresses whose full syncs are remembered after their links are gone.
+/// The most addresses whose full syncs are remembered after their links have closed.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
-/// Replicas that are named as differing at most: no node hears of more.
+/// The most differing replicas that one report names. Nodes accept no more.
 pub(crate) const DIFFERING_TOLD_MAX: usize = 64;
-/// From connecting to a complete PSYNC at most. A stock replica needs a few round trips, and waits 5 s for
-/// each answer itself.
+/// The longest time from connecting to a complete PSYNC. A stock replica needs a few round trips, and itself waits 5 s for each reply.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
-/// Silence of a replica after which its link is closed: the default `repl-timeout` of a stock master. Replicas
-/// acknowledge every second.
+/// How long a replica may be silent before its link is closed. This is the default `repl-timeout` of a stock master. Replicas acknowledge
+/// every second.
 pub(crate) const REPLICA_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How often a replica that waits for its answer is sent a newline. A stock replica gives a master up that is
-/// silent for 5 s here.
+/// How often a newline is sent to a replica that waits for the reply to PSYNC. At this stage, a stock replica gives up after 5 s of
+/// silence.
 pub(crate) const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// One attempt to learn the quorum-confirmed tail; another follows as long as the replica waits. Long enough
-/// for a dead and a hanging node to be masked.
+/// The deadline of one attempt to get the quorum-confirmed tail. Attempts repeat while the replica waits. It is long enough to back off
+/// from one dead and one hung node.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
-/// Pause between two attempts that failed at once.
+/// The pause after an attempt that failed immediately.
 pub(crate) const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
-/// How long a replica's next bytes of a base are looked for among the nodes. Less than the default `repl-timeout`, after which it gives
-/// its master up.
+/// How long to try the nodes for the next chunk of a replica's base. It is less than the default `repl-timeout`, after which the replica
+/// gives up.
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
-/// How long a base's first bytes are looked for before a replica is told that there is none: it keeps what it has and asks again.
+/// How long to try the nodes for a base's first chunk before the replica is refused. The replica then keeps its data and asks again.
 pub(crate) const BASE_BEGIN_DEADLINE: Duration = Duration::from_secs(10);
-/// How often positions are told to the journal.
+/// How often the replicas' positions are reported to the journal.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// How long the journal's tail is waited for when monitoring asks. It has some seconds itself.
+/// How long a metrics request waits for the journal's tail. The scraper's own timeout is a few seconds.
 pub(crate) const METRICS_DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
-/// How long a link that ended in order is kept for the replica to close it. Closing at once could reset the
-/// connection with bytes still on their way.
+/// How long a link that ended normally waits for the replica to close it. Closing at once could reset the connection while bytes are still
+/// in flight.
 pub(crate) const CLOSE_DEADLINE: Duration = Duration::from_secs(1);
 /// Pause after the listener failed to accept (out of file descriptors, for instance).
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Rebuild: how long a quorum is waited for at the start.
+/// Rebuild: how long to wait for a quorum at the start.
 pub(crate) const REBUILD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
-/// How often a server that is brought to an offset is asked how far it is.
+/// How often a server that is fed up to an offset is asked for its progress.
 pub(crate) const FEED_POLL_EVERY: Duration = Duration::from_millis(50);
-/// How often it may begin with a base before that is no progress any more.
+/// How many full syncs of that server count as progress.
 pub(crate) const FEED_FULL_SYNCS_MAX: u64 = 5;
-/// How long it may stand still before it is given up. Longer than a journal's election and than the pause that a
-/// stock replica makes between two attempts to connect.
+/// How long that server may make no progress before the feed fails. It is longer than a journal election, and than a stock replica's pause
+/// between connection attempts.
 pub(crate) const FEED_STALL_MAX: Duration = Duration::from_secs(60);
-/// One answer of a server that is rebuilt at most. A base takes a while to be dropped or loaded.
+/// The longest wait for one reply of a server that is rebuilt. Dropping or loading a base takes a while.
 pub(crate) const SERVER_DEADLINE: Duration = Duration::from_secs(20);
-/// One answer of a server that is rebuilt at most, bytes. INFO and FUNCTION LIST of an empty server are a few KB.
+/// The largest reply of a server that is rebuilt. INFO and FUNCTION LIST of an empty server are a few KB.
 pub(crate) const SERVER_ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Fold: how long a scratch server may take until it answers.
+/// Compaction: how long a scratch server may take to start.
 pub(crate) const SCRATCH_START_DEADLINE: Duration = Duration::from_secs(30);
-/// Fold: how often it is tried meanwhile.
+/// Compaction: how often to try to connect to a starting scratch server.
 pub(crate) const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(20);
-/// Fold: how long it may take to write its RDB. 30 minutes are 100 GB at 55 MB/s.
+/// Compaction: how long a scratch server may take to write its RDB. 30 minutes allow 100 GB at 55 MB/s.
 pub(crate) const SCRATCH_SAVE_DEADLINE: Duration = Duration::from_secs(1800);
-/// Fold: how long it waits if no replica is live. A replica acknowledges every second, and its replay reports every second.
+/// Compaction: how long to wait if no replica is live. A replica acknowledges every second, and its replay reports every second.
 pub(crate) const LIVE_REPLICA_WAIT: Duration = Duration::from_secs(4);
-/// Fold: until a live replica names the offset of its RDB. It may have to wait for another child of its own, and waits for further
-/// replicas (`repl-diskless-sync-delay`).
+/// Compaction: how long a live replica may take to name the offset of its RDB. It may first wait for a running child process, and for
+/// further replicas (`repl-diskless-sync-delay`).
 pub(crate) const LIVE_ANSWER_DEADLINE: Duration = Duration::from_secs(300);
-/// Fold: silence of a live replica after which it is given up. It sends newlines while it forks and bytes as it writes.
+/// Compaction: how long a live replica may be silent. It sends newlines while it forks, and then the RDB as it writes it.
 pub(crate) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Fold: silence of the journal after which a fold is given up.
+/// Compaction: how long the journal may be silent before the compaction fails.
 pub(crate) const JOURNAL_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Fold: how often it is looked whether the scratch server is one for whoever writes the journal.
+/// Compaction: how often to check that the scratch server is compatible with the journal's master.
 pub(crate) const FOLD_DOUBT_EVERY: Duration = Duration::from_secs(15);
-/// Fold: how long it waits for the journal to commit the offset of a master's RDB. An election takes less.
+/// Compaction: how long to wait for the journal to commit the offset of a master's RDB. An election takes less.
 pub(crate) const MASTER_COMMIT_WAIT: Duration = Duration::from_secs(2);
-/// Fold: how long a journal without a quorum is waited for.
+/// Compaction: how long to wait for a journal that has no quorum.
 pub(crate) const FOLD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
-/// Fold: how often the tail is compared with the offset of a master's RDB.
+/// Compaction: how often the tail is compared with the offset of a master's RDB.
 pub(crate) const COMMIT_POLL_EVERY: Duration = Duration::from_millis(100);
-/// Fold: how much of an RDB is read at once, bytes.
+/// Compaction: the size of one read from an RDB.
 pub(crate) const RDB_READ_BYTES: usize = 64 * 1024;
-/// Fold: how long it may take to make a base the journal's.
+/// Compaction: how long the commit of a base may take.
 pub(crate) const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 /// Small entries are gathered into writes of this size for a replica that is behind.
 pub(crate) const LINK_BUFFER_BYTES: usize = 64 * 1024;

@@ -1,25 +1,25 @@
-//! What ends a replay.
+//! The errors that end a replay.
 
 use std::io;
 
-/// Why a replay can't go on. What a replica or a journal node does is never among it.
+/// Why a replay can't run. No behaviour of a replica or a journal node causes these errors.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The address to listen on can't be had.
+    /// The listen address can't be bound.
     #[error("can't listen on {address}: {source}")]
     Listen {
         /// The address, as configured.
         address: String,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A certificate, or what belongs to it, can't be used.
+    /// A certificate or a related file can't be used.
     #[error("TLS can't be used: {0}")]
     Tls(io::Error),
     /// The password for replicas can't be read.
     #[error("--listen-password-file: {0}")]
     Password(io::Error),
-    /// Replicas can't connect anywhere.
+    /// No port for replicas is configured.
     #[error("--listen none leaves replicas --tls-listen, which is not given")]
     Nowhere,
     /// The configuration names no journal node.

@@ -1,6 +1,7 @@
-//! A master of its own for one server that is to stand at exactly one offset (H20: over a replica link, never as a client).
+//! A private master that brings one server to an exact offset. It uses a replica link, never client commands (H20).
 //!
-//! A server replicates only over TCP, so others can reach the port too. It requires a random password, which only that server gets (H28).
+//! A server replicates only over TCP, so other processes can reach the port too. The port requires a random password, which only that
+//! server gets (H28).
 
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
@@ -13,19 +14,19 @@ use redoubt_security::limits::PortOptions;
 use redoubt_types::{Base, Offset, ReplId};
 use std::sync::Arc;
 
-/// How far a server is that is made equal to the journal.
+/// The progress of a server that is fed up to an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// What the server holds.
+    /// The offset that the server has reached.
     pub fed: Offset,
-    /// Where it is to stand.
+    /// The offset that it must reach.
     pub goal: Offset,
 }
 
-/// Serves the journal up to the goal and then rests. Ends with this handle.
+/// A master that serves the journal up to the goal and then idles. Dropping it stops the master.
 pub(crate) struct Feed {
     shared: Arc<Shared>,
-    /// Where the server is to connect.
+    /// The host that the server must connect to.
     pub(crate) host: String,
     pub(crate) port: String,
     goal: Offset,
@@ -33,16 +34,16 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// A new password for one feed.
+    /// Returns a random password for one feed.
     pub(crate) fn new_password(env: &Env) -> String {
         format!("{:032x}", u128::from_be_bytes(env.random_bytes()))
     }
 
-    /// Listens on `host`, an IP address, on a free port, for a server that is to be given `base` and what follows up to `goal`.
-    /// The server's `masterauth` must be `password`.
+    /// Listens on a free port of the IP address `host`, to serve `base` and the stream after it up to `goal`. The server's `masterauth`
+    /// must be `password`.
     ///
     /// # Errors
-    /// When that can't be had.
+    /// When the address can't be bound.
     pub(crate) async fn listen(
         env: &Env,
         client: Client,
@@ -69,10 +70,10 @@ impl Feed {
         })
     }
 
-    /// Makes `server` its replica and waits until it holds everything before the goal; returns the replid that it was fed under.
+    /// Makes `server` a replica of this feed and waits until it has reached the goal. Returns the replid that it was fed under.
     ///
     /// # Errors
-    /// [`ServerError`]; the server is left a replica.
+    /// When the server fails or stops making progress. It then remains a replica.
     pub(crate) async fn bring(
         &self,
         server: &mut Server,
@@ -95,13 +96,13 @@ impl Feed {
                 progress(Progress { fed: goal, goal });
                 return Ok(replid);
             }
-            // The furthest so far: a link that comes and goes is no progress.
+            // Only a new highest offset is progress. A link that keeps reconnecting is not.
             let now = replication.slave_repl_offset.filter(|_| replication.link_up);
             if let Some(now) = now.filter(|now| *now > fed) {
                 (fed, moved) = (now, env.now());
                 progress(Progress { fed, goal });
             }
-            // A base takes as long as it takes: its sender gives up a server that takes none of it.
+            // A base has no time limit here. The link that sends it closes if the server stops reading.
             if replication.sync_in_progress && full_syncs <= FEED_FULL_SYNCS_MAX {
                 moved = env.now();
             }
@@ -117,11 +118,9 @@ impl Feed {
     }
 }
 
-/// Whether a server that is being fed holds everything before `goal` and nothing else, under `replid`, the one
-/// that its link was answered with.
+/// Whether a server holds exactly the stream up to `goal`, under the `replid` that its link was given.
 ///
-/// A full sync that failed leaves `master_repl_offset` at the goal, no keys, and the link down: the offset
-/// alone proves nothing.
+/// The offset alone proves nothing: a failed full sync leaves `master_repl_offset` at the goal, with no keys and the link down.
 fn arrived(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool {
     if planted::on("h16_offset_alone") {
         return replication.offset == goal;

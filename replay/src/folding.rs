@@ -1,4 +1,4 @@
-//! The flags of folding, and what they say.
+//! The compaction flags, and their conversion to settings.
 
 use clap::{Args, ValueEnum};
 use redoubt_config::bytes;
@@ -10,7 +10,7 @@ use redoubt_resp::psync::Auth;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-/// The slowest upload that nodes do not take for one that is stuck, bytes a second.
+/// The lowest upload rate, in bytes per second, that nodes do not treat as stuck.
 const RATE_MIN: u64 = 64 * 1024;
 
 /// Whether to.
@@ -50,7 +50,7 @@ pub(crate) struct Folding {
 }
 
 impl Folding {
-    /// How to fold, if at all; `tls` is how replicas are spoken to.
+    /// Returns the compaction settings, or `None` if compaction is off. `tls` is for connections to replicas.
     ///
     /// # Errors
     /// When the password can't be read.

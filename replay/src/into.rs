@@ -1,4 +1,4 @@
-//! The flags of client mode, and what they ask for.
+//! Defines the flags of client mode, and runs it.
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -65,7 +65,7 @@ pub(crate) struct Into {
     let_go: bool,
 }
 
-/// A key that can't be taken for a database's number or an option in a command that names one.
+/// Accepts only a key that can't be mistaken for a database number or an option among a command's arguments.
 fn position_key(text: &str) -> Result<String, String> {
     let plain =
         !text.is_empty() && text.len() <= 200 && text.contains(':') && !text.contains(char::is_whitespace);
@@ -92,12 +92,12 @@ fn has_password(word: &str) -> bool {
 }
 
 impl Into {
-    /// The target, in client mode.
+    /// Returns the target, if client mode is requested.
     pub(crate) fn target(&self) -> Option<Endpoint> {
         self.into.clone()
     }
 
-    /// Does what is asked for with `target`; of `config`, the journal is meant.
+    /// Follows the journal into `target`, or detaches `target`. `config` names the journal.
     pub(crate) async fn run(
         self,
         mut target: Endpoint,

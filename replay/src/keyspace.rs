@@ -1,10 +1,10 @@
-//! How many keys a server says that it has.
+//! Reads a server's key counts from INFO.
 
 use redoubt_resp::info::Info;
 use redoubt_types::Db;
 
-/// Keys by database, from INFO's keyspace section (`db0:keys=3,expires=0,avg_ttl=0`). What can't be read counts as a key, of
-/// whichever database: emptiness must be certain.
+/// Returns the number of keys in each database, from INFO's keyspace section (`db0:keys=3,expires=0,avg_ttl=0`). An unreadable count is
+/// taken as one key, because a server must count as empty only when that is certain.
 pub(crate) fn keys_by_db<'a>(info: Info<'a>) -> impl Iterator<Item = (Db, u64)> + 'a {
     info.fields().filter_map(|(name, value)| {
         let db = name

@@ -1,17 +1,15 @@
-//! Tails the journal, verifies it, and replays it in order into stock redis-servers, as their master; or ([`sink`]), as an
-//! ordinary client, into a server that can't be told REPLICAOF.
+//! Reads and verifies the journal, and replays it in order into stock redis-servers as their master. In client mode ([`sink`]) it writes as
+//! an ordinary client to a server that does not accept REPLICAOF.
 //!
-//! A stock server that is told `REPLICAOF` this program's address is fed the journal byte for byte, over the
-//! replication protocol that it speaks already. Journal offsets are replication offsets, so what a replica
-//! acknowledges is how much of the journal it has applied, and a replica that is promoted goes on counting
-//! where the journal ends.
+//! A stock server whose `REPLICAOF` names this program gets the journal byte for byte over the normal replication protocol. Journal offsets
+//! are replication offsets. So a replica's acknowledgement says how much of the journal it has applied, and a promoted replica continues
+//! counting from the journal's end.
 //!
-//! Invariants of absence: no byte reaches a replica that the client's tail did not verify; nothing of our own
-//! is ever added to a stream that has begun; no PSYNC is answered from one node's view alone; nothing here
-//! promotes anything but the target of a rebuild.
+//! A replica receives only bytes that the client library has verified. The replay never adds bytes of its own to a stream that has begun.
+//! It never answers a PSYNC from one node's view alone. It promotes no server except the target of a rebuild.
 //!
-//! In data-path order: `source` is the journal's side, `master` the replicas' side, [`sink`] the side of a server that is written
-//! to by a client, and [`rebuild`] makes one empty server equal to the journal and lets it go.
+//! In data-path order: `source` reads the journal, `master` serves replicas, [`sink`] implements client mode, and [`rebuild`] makes one
+//! empty server equal to the journal and then detaches it.
 
 mod config;
 mod error;
@@ -40,10 +38,10 @@ pub use source::{HistoryError, Moment};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
 
-/// Serves replicas until the future is dropped. It is boxed: else each program that polls it would compile all of a replay again.
+/// Serves replicas until the future is dropped. The future is boxed, so that programs that poll it need not compile the whole replay again.
 ///
 /// # Errors
-/// [`Error`] when it can't begin: no endpoints, or the address to listen on can't be had.
+/// When the replay can't start, for example because no endpoint is configured or the listen address can't be bound.
 pub fn run(config: Config, env: Env) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async {
         Replay::bind(config, env).await?.serve().await;

@@ -78,7 +78,7 @@ fn main() -> ExitCode {
         Err(exit) => return exit,
     };
     let service = Service::start(source);
-    // Two sockets for each replica, and those of peers that are not admitted yet.
+    // The replay needs two sockets for each replica, and more for peers that are not admitted yet.
     if let Err(error) = raise_open_files() {
         tracing::warn!(%error, "the limit of open files can't be raised");
     }
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs until SIGTERM or SIGINT; links end by being dropped, and their replicas go on where they were.
+/// Runs until SIGTERM or SIGINT. The links are then dropped, and their replicas can later resume at their offsets.
 async fn until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -114,7 +114,7 @@ async fn until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std:
     Ok(())
 }
 
-/// What the flags ask for.
+/// Runs the mode that the flags select.
 async fn work(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dyn std::error::Error>> {
     let env = flags.tls.reloadable_towards_nodes(&env, &reloads)?;
     let ports = PortOptions {

@@ -1,5 +1,4 @@
-//! What monitoring reads of a replay: its replicas and its folds (docs/metrics.md lists them). In client mode the target is its
-//! only replica.
+//! A replay's metrics about its replicas and compactions; docs/metrics.md lists them. In client mode the target counts as the only replica.
 
 use crate::config::METRICS_DESCRIBE_DEADLINE;
 use crate::error::Error;
@@ -10,23 +9,23 @@ use redoubt_metrics::{Page, Place, Value};
 use redoubt_types::Offset;
 use std::sync::Arc;
 
-/// What a replica's link can be.
+/// The states of a replica's link.
 const STATES: [&str; 3] = ["waiting", "sync", "online"];
 
-/// One of those that follow.
+/// One replica's values for the metrics.
 pub(crate) struct Replica<'a> {
     /// Its `host:port`.
     pub(crate) address: &'a str,
     /// One of [`STATES`].
     pub(crate) state: &'a str,
-    /// What it has acknowledged.
+    /// The offset that it has acknowledged.
     pub(crate) acked: Offset,
 }
 
-/// Tells whoever asks at `place`, as of [`redoubt_metrics::serve`].
+/// Serves the metrics at `place` with [`redoubt_metrics::serve`].
 ///
 /// # Errors
-/// When the address can't be had.
+/// When the address can't be bound.
 pub(crate) async fn serve<F, P>(env: &Env, place: &Place, page: F) -> Result<Task<()>, Error>
 where
     F: Fn() -> P + Send + Sync + 'static,
@@ -39,7 +38,7 @@ where
     })
 }
 
-/// What there is to tell of a replay now.
+/// Builds the metrics page from the replay's current state.
 pub(crate) async fn page(shared: Arc<Shared>) -> Page {
     let mut page = Page::of("redoubt_replay");
     let tail = tail(&mut page, &shared.client).await;
@@ -101,7 +100,7 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
     page.of_journal(shared.client.journal())
 }
 
-/// Where the journal ends, if a quorum says so soon.
+/// Adds the journal's metrics to `page`. Returns the tail if a quorum confirms it in time.
 pub(crate) async fn tail(page: &mut Page, client: &Client) -> Option<Offset> {
     let journal = client.describe(METRICS_DESCRIBE_DEADLINE).await.ok();
     page.gauge(
@@ -114,7 +113,7 @@ pub(crate) async fn tail(page: &mut Page, client: &Client) -> Option<Offset> {
     tail
 }
 
-/// How each replica is.
+/// Adds each replica's metrics to `page`.
 pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<Offset>) {
     let states = replicas.iter().flat_map(|replica| {
         STATES.map(|state| {

@@ -1,4 +1,4 @@
-//! From a moment, as people name it, to a place in the journal and the base to begin from.
+//! Resolves a moment that a user names to a position in the journal and a base to start from.
 
 use crate::config::{JOURNAL_SILENCE_MAX, REBUILD_CONFIRM_DEADLINE};
 use crate::source::{HistoryError, Moment, Standpoint, find};
@@ -8,62 +8,62 @@ use redoubt_env::Env;
 use redoubt_resp::stream::commands;
 use redoubt_types::{Base, Chain, Offset, Txid, WallTime};
 
-/// What a stream may hold before anything is written. A master pings its replicas for as long as nobody writes.
+/// The commands that a stream may hold before the first write. A master pings its replicas even if no client writes.
 const NO_WRITES: [&str; 5] = ["PING", "SELECT", "REPLCONF", "PUBLISH", "SPUBLISH"];
-/// A command that is longer than this is taken for a write before all of it was read, bytes.
+/// A command longer than this counts as a write, without being read to its end.
 const NO_WRITE_BYTES_MAX: usize = 64 * 1024;
 
-/// Why there is no such place.
+/// Why a moment can't be resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum MomentError {
-    /// The journal's tail can't be confirmed, or no node says which bases it holds.
+    /// The journal's tail can't be confirmed, or no node lists its bases.
     #[error("the journal's tail can't be confirmed: {0}")]
     Journal(#[from] ClientError),
-    /// It is before all that is kept.
+    /// The moment is older than the retained history.
     #[error(
         "that is before offset {oldest}, the oldest that can be restored: what was before is trimmed (--retain-seconds; of an archive \
          --archive-keep)"
     )]
     TooOld {
-        /// The oldest place to begin from.
+        /// The oldest offset that can be restored.
         oldest: Offset,
     },
-    /// It is before the journal's own beginning.
+    /// The moment is before the adoption with which the journal begins.
     #[error(
         "that is before the journal begins, at offset {at}, with the dataset of the server that was adopted: what that server held before, no \
          journal knows"
     )]
     BeforeAdoption {
-        /// Where it begins.
+        /// The offset at which the journal begins.
         at: Offset,
         /// When the dataset was taken.
         captured: WallTime,
     },
-    /// It is before the first write.
+    /// The moment is before the first write.
     #[error("nothing had been written then: the journal's first write is at offset {at}")]
     BeforeFirstWrite {
-        /// Where that begins.
+        /// The offset of the first write.
         at: Offset,
         /// When it was captured.
         captured: WallTime,
     },
-    /// There is no write at all.
+    /// The journal has no writes.
     #[error("nothing has been written to the journal yet")]
     NothingWritten,
     /// The offset is beyond the tail.
     #[error("offset {asked} lies beyond the journal's confirmed tail {tail}")]
     BeyondTail {
-        /// What was asked for.
+        /// The requested offset.
         asked: Offset,
         /// The tail.
         tail: Offset,
     },
-    /// There is no such group.
+    /// There is no such transaction.
     #[error("there is no group {asked}: the journal's last one is {last}")]
     NoGroup {
-        /// What was asked for.
+        /// The requested txid.
         asked: Txid,
-        /// How many there are.
+        /// The journal's last txid.
         last: u64,
     },
     /// The journal can't be read.
@@ -71,19 +71,19 @@ pub enum MomentError {
     History(#[from] HistoryError),
 }
 
-/// A place, and how it is reached.
+/// A position in the journal, and the base from which to reach it.
 pub(crate) struct Place {
-    /// The base to begin from; `None`: from nothing, at the first byte.
+    /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
     pub(crate) here: Standpoint,
-    /// The newest time that a group before it was stamped with; `None` at the tail, for which nothing was read.
+    /// The latest capture time of any earlier transaction. `None` for the tail, which is resolved without reading the stream.
     pub(crate) captured: Option<WallTime>,
 }
 
-/// Finds `moment` in the journal: the base to begin from is the newest one before it, of those that some node still holds.
+/// Finds `moment` in the journal, with the newest base before it that some node still holds.
 ///
 /// # Errors
-/// [`MomentError`].
+/// When the moment is outside the retained history or before the first write, or the journal can't be read.
 pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Result<Place, MomentError> {
     let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await?;
     let position = journal.position;
@@ -99,7 +99,7 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
         _ => {}
     }
     let (bases, beginning) = client.bases().await?;
-    // The stream is needed from the base on.
+    // A base is usable only if the stream after it still exists.
     let bases = bases.into_iter().filter(|base| base.at() >= beginning).map(Some);
     let starts: Vec<Option<Base>> = (beginning == Offset::ZERO)
         .then_some(None)
@@ -133,7 +133,7 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
     }
     let here = find(env, client, from, moment, position.tail).await?;
     if base.is_none() {
-        // An empty dataset would look like what was asked for.
+        // Refuse a moment before the first write. The user could mistake an empty dataset for the wanted data.
         let (at, captured) = first_write(env, client, position.tail)
             .await?
             .ok_or(MomentError::NothingWritten)?;
@@ -145,12 +145,12 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
     Ok(Place { base, here, captured })
 }
 
-/// Whether the journal begins with `base`, the dataset of a server that served before.
+/// Whether the journal begins with `base`, the dataset of an adopted server.
 fn is_adopted(base: &Base) -> bool {
     base.chain == Chain::behind_adopted(base.name.checksum)
 }
 
-/// Where the first write begins of a journal that has its first byte, and when it was captured.
+/// Returns the offset and capture time of the first write. The journal must be untrimmed.
 async fn first_write(
     env: &Env,
     client: &Client,

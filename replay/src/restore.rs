@@ -1,7 +1,7 @@
-//! The dataset as of one moment, as an RDB.
+//! Restores the dataset of one moment as an RDB.
 //!
-//! Made by a scratch server over a replica link (H20), as a base is; so it holds keys whose time to live has passed since as they were
-//! at that moment, with their times: a replica that loads it keeps them until its master deletes them, a master drops them at once.
+//! Like a base, the RDB is made by a scratch server over a replica link (H20). So it includes the keys that have expired since that moment,
+//! with their expiry times. A replica that loads it keeps those keys until its master deletes them, and a master drops them at once.
 
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
 use crate::moment::{MomentError, Place, resolve};
@@ -16,41 +16,41 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// An RDB that was made.
+/// A description of the restored RDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreReport {
-    /// What it is as of.
+    /// The offset of its dataset.
     pub at: Offset,
-    /// Groups before that.
+    /// The number of transactions before `at`.
     pub groups: u64,
-    /// The newest time that a group before it was stamped with; `None` at the tail.
+    /// The latest capture time of any transaction before `at`; `None` at the tail.
     pub captured: Option<WallTime>,
-    /// Keys in all databases, those whose time to live is over among them.
+    /// The number of keys in all databases, including expired keys.
     pub keys: u64,
-    /// Its length.
+    /// The size of the RDB.
     pub bytes: u64,
-    /// What wrote it, such as `redis 7.4.1`.
+    /// The server that wrote it, such as `redis 7.4.1`.
     pub server: String,
 }
 
-/// Why there is no RDB.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// There is no such moment.
     #[error(transparent)]
     Moment(#[from] MomentError),
-    /// It can't be made.
+    /// The scratch server could not make the RDB.
     #[error("the scratch server: {0}")]
     Scratch(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// It can't be put where it is wanted.
+    /// The RDB can't be stored at the requested path.
     #[error("can't be written to {path}: {source}")]
     Write {
-        /// Where.
+        /// The requested path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The server that is to have it was not given all of it.
+    /// The target server did not receive the whole dataset.
     #[error(transparent)]
     Give(#[from] GiveError),
 }
@@ -61,7 +61,7 @@ impl From<ScratchError> for RestoreError {
     }
 }
 
-/// The dataset as of a moment, in the directory of a scratch server, with which it goes.
+/// A restored RDB in a scratch server's directory. Dropping it removes the directory.
 struct Made {
     server: Scratch,
     here: Standpoint,
@@ -70,7 +70,7 @@ struct Made {
     report: RestoreReport,
 }
 
-/// Boxed, so that it is compiled here and not by the program that restores.
+/// Makes the RDB. The future is boxed so that only this crate compiles it.
 fn make<'a>(
     env: &'a Env,
     client: &'a Client,
@@ -94,7 +94,7 @@ async fn make_unboxed(
         .describe(REBUILD_CONFIRM_DEADLINE)
         .await
         .map_err(MomentError::from)?;
-    // One that was killed left what it had made so far.
+    // A restore that was killed may have left its files.
     clear_litter(env, &scratch.dir);
     let mut server = Scratch::start(env, scratch, &journal).await?;
     let known = std::future::ready(Ok(here));
@@ -116,11 +116,11 @@ async fn make_unboxed(
     })
 }
 
-/// Makes an RDB of the journal as of `moment` at `path`, where nothing may be; the directory of `scratch` must be on the same file
-/// system. Dropping the future leaves nothing.
+/// Writes an RDB of the journal as of `moment` to `path`, which must not exist. The directory of `scratch` must be on the same file system.
+/// Dropping the future leaves no files behind.
 ///
 /// # Errors
-/// [`RestoreError`]; there is nothing at `path` then.
+/// When the moment can't be resolved, or the RDB can't be made or stored. No partial file is left at `path`.
 pub async fn restore(
     env: &Env,
     client: &Client,
@@ -130,7 +130,7 @@ pub async fn restore(
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<RestoreReport, RestoreError> {
     let made = make(env, client, moment, scratch, &progress).await?;
-    // The server has synced it. Linked, not renamed: whatever came to be there meanwhile stays.
+    // The server has already synced the file. A link, unlike a rename, never replaces a file that has appeared meanwhile.
     let placed = std::fs::hard_link(made.server.rdb(), path).and_then(|()| {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         env.files().sync_dir(dir.unwrap_or(Path::new(".")))
@@ -142,11 +142,11 @@ pub async fn restore(
     Ok(made.report)
 }
 
-/// Gives the journal's dataset as of `moment` to a server that is in use, as one of its clients: to the journal's own cluster, through its proxy, for
-/// instance. It is made first, in the directory of `scratch`. Cut short at any moment, it can be begun again.
+/// Writes the journal's dataset as of `moment` to a server that is in use, as one of its clients. The target may be the journal's own
+/// proxy. The RDB is first made in the directory of `scratch`. An interrupted restore can be run again.
 ///
 /// # Errors
-/// [`RestoreError`].
+/// When the moment can't be resolved, the RDB can't be made, or the target does not receive all of it.
 pub async fn restore_into(
     env: &Env,
     client: &Client,

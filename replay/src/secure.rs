@@ -29,7 +29,7 @@ pub(crate) struct Secure {
 }
 
 impl Secure {
-    /// How they are spoken to, when it is this replay that connects.
+    /// Returns the TLS files for connections from this replay to replicas.
     pub(crate) fn towards_replicas(&self) -> Option<ClientFiles> {
         let identity = Identity {
             cert: self.tls_cert.clone()?,
@@ -41,7 +41,7 @@ impl Secure {
         })
     }
 
-    /// Where they connect, and what they are shown; `None` if nobody does over TLS.
+    /// Returns the address and certificate files of the TLS port, or `None` if there is no TLS port.
     pub(crate) fn files(self) -> Option<(String, ServerFiles)> {
         let identity = Identity {
             cert: self.tls_cert?,

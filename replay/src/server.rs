@@ -1,4 +1,4 @@
-//! A stock server that is made equal to the journal, over one RESP connection: what it says and what it is told.
+//! Queries and controls a stock server that is fed the journal, over one RESP connection.
 
 use crate::config::{SERVER_ANSWER_BYTES_MAX, SERVER_DEADLINE};
 use crate::keyspace::keys_by_db;
@@ -33,13 +33,13 @@ pub(crate) enum ServerError {
     Unexpected(String),
 }
 
-/// What the server says about itself.
+/// The state that the server reports.
 pub(crate) struct ServerState {
     pub(crate) server: ServerInfo,
     pub(crate) replication: ReplicationInfo,
-    /// Keys in all databases.
+    /// The number of keys in all databases.
     pub(crate) keys: u64,
-    /// Function libraries.
+    /// The number of function libraries.
     pub(crate) functions: usize,
 }
 
@@ -63,7 +63,7 @@ impl Server {
         })
     }
 
-    /// Over a connection of its own, for when the first one may be broken: the server is no replica any more.
+    /// Detaches the server over a new connection, because the first connection may be broken.
     pub(crate) async fn release(
         env: &Env,
         address: &str,
@@ -72,8 +72,8 @@ impl Server {
         Server::connect(env, address).await?.let_go(master_password).await
     }
 
-    /// The IP address at which the server sees this program: it can be reached there in turn, unless something
-    /// in between translates addresses.
+    /// Returns the IP address at which the server sees this program. The server can connect back to that address, unless there is address
+    /// translation in between.
     pub(crate) async fn this_side(&mut self) -> Result<String, ServerError> {
         let answer = self.call(&["CLIENT", "INFO"]).await?;
         let address = answer
@@ -86,14 +86,14 @@ impl Server {
             .ok_or_else(|| unexpected("CLIENT INFO", &answer))
     }
 
-    /// All that decides whether the server may be rebuilt into.
+    /// Reads the state that decides whether the server is a valid target for a rebuild.
     pub(crate) async fn state(&mut self) -> Result<ServerState, ServerError> {
         let answer = self.call(&["INFO"]).await?;
         let text = answer.as_bytes().ok_or_else(|| unexpected("INFO", &answer))?;
         let server = parse_server(text)?;
         let replication = parse_replication(text)?;
         let keys = keys_by_db(parse_info(text)).map(|(_, keys)| keys).sum();
-        // Functions came with 7.0, and a server that is loading does not list them: it is unfit all the same.
+        // Functions came with 7.0, and a loading server does not list them. Both kinds of server are unfit anyway.
         let listable = server.version >= (7, 0, 0) && !server.loading;
         let functions = if listable { self.functions().await? } else { 0 };
         Ok(ServerState {
@@ -112,7 +112,7 @@ impl Server {
             .ok_or_else(|| unexpected("FUNCTION LIST", &answer))
     }
 
-    /// Its replication section.
+    /// Reads the replication section of INFO.
     pub(crate) async fn replication(&mut self) -> Result<ReplicationInfo, ServerError> {
         let answer = self.call(&["INFO", "replication"]).await?;
         let text = answer
@@ -126,7 +126,7 @@ impl Server {
         self.ok(&["REPLICAOF", host, port]).await
     }
 
-    /// The password that it sends to its master. Empty if it has none.
+    /// Returns the password that the server sends to its master, or an empty string if it has none.
     pub(crate) async fn master_password(&mut self) -> Result<String, ServerError> {
         let answer = self.call(&["CONFIG", "GET", "masterauth"]).await?;
         let password = answer.field("masterauth").and_then(Value::as_str);
@@ -155,7 +155,7 @@ impl Server {
         }
     }
 
-    /// What it is, and its modules with their versions.
+    /// Returns the server's identity, and its modules with their versions.
     pub(crate) async fn identity(&mut self) -> Result<(ServerInfo, Vec<(String, u64)>), ServerError> {
         let answer = self.call(&["INFO", "everything"]).await?;
         let text = answer
@@ -171,13 +171,13 @@ impl Server {
         Ok((parse_server(text)?, modules.collect()))
     }
 
-    /// What it answers `FUNCTION DUMP` with, which says what version of the format its RDBs have.
+    /// Returns the reply to `FUNCTION DUMP`, which shows the version of the server's RDB format.
     pub(crate) async fn function_dump(&mut self) -> Result<Vec<u8>, ServerError> {
         let answer = self.call(&["FUNCTION", "DUMP"]).await?;
         Ok(answer.as_bytes().unwrap_or_default().to_vec())
     }
 
-    /// Has it write its RDB, in the foreground: it answers nobody meanwhile.
+    /// Makes the server write its RDB in the foreground. It answers no client meanwhile.
     pub(crate) async fn save(&mut self, deadline: Duration) -> Result<(), ServerError> {
         let answer = self.call_within(deadline, &["SAVE"]).await?;
         match answer.as_str() {
@@ -188,14 +188,14 @@ impl Server {
 
     async fn ok(&mut self, command: &[&str]) -> Result<(), ServerError> {
         let answer = self.call(command).await?;
-        // A server that is what it is told to be already says so behind the OK.
+        // A server that is already in the requested state adds text after the OK.
         match answer.as_str() {
             Some(text) if text.starts_with("OK") => Ok(()),
             _ => Err(unexpected(&command.join(" "), &answer)),
         }
     }
 
-    /// Sends one command and returns its answer; an error is a [`ServerError::Refused`].
+    /// Sends one command and returns its reply. An error reply becomes [`ServerError::Refused`].
     async fn call(&mut self, command: &[&str]) -> Result<Value, ServerError> {
         self.call_within(SERVER_DEADLINE, command).await
     }

@@ -1,4 +1,4 @@
-//! One fold, from the turn to the commit.
+//! Runs one compaction, from the start of the turn to the commit.
 
 use super::candidates::Candidate;
 use super::live::{Live, LiveError};
@@ -11,7 +11,7 @@ use redoubt_env::planted;
 use redoubt_rdb::Summary;
 use redoubt_types::{Base, BaseName, Offset, ReplId};
 
-/// Why there is no new base. The old one, and every editlog, are as they were.
+/// Why a compaction failed. The old base and all editlogs are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FoldError {
     #[error("the journal's tail can't be confirmed: {0}")]
@@ -62,19 +62,19 @@ pub(super) enum FoldError {
     Commit(WriterError),
 }
 
-/// A fold in progress.
+/// A compaction in progress.
 pub(super) struct Fold<'a> {
     pub(super) shared: &'a Shared,
     pub(super) config: &'a FoldConfig,
-    /// Where its progress goes.
+    /// Receives the progress messages.
     pub(super) progress: &'a (dyn Fn(String) + Send + Sync),
 }
 
 impl Fold<'_> {
-    /// Makes a new base and has the journal take it.
+    /// Builds a new base, uploads it and commits it.
     ///
     /// # Errors
-    /// [`FoldError`].
+    /// When a step fails, or the base differs from the live server's data.
     pub(super) async fn run(self) -> Result<Base, FoldError> {
         let Fold { shared, config, .. } = self;
         clear_litter(&shared.env, &config.scratch.dir);
@@ -122,9 +122,9 @@ impl Fold<'_> {
         (self.progress)(text.to_owned());
     }
 
-    /// Whether the scratch server and the live server hold the same.
+    /// Checks that the scratch server and the live server hold the same data.
     fn compare(&self, server: &Candidate, content: &Content, live: &Live) -> Result<(), FoldError> {
-        // Two readings of one RDB: a base that the editlogs did not lead to would pass (H19).
+        // This planted bug compares the RDB with itself, so a base that does not match the editlogs would pass (H19).
         let theirs = if planted::on("h19_compared_with_itself") {
             content
         } else {
@@ -162,7 +162,7 @@ impl Fold<'_> {
     }
 }
 
-/// Whether a server that wrote `theirs` reads `ours` (H24).
+/// Whether the server that wrote `theirs` can read `ours` (H24).
 fn readable(ours: &Summary, theirs: &Summary) -> bool {
     ours.magic == theirs.magic && ours.version <= theirs.version
 }

@@ -1,7 +1,7 @@
-//! Decides which live servers a new base is compared with, in which order, and which of them get the password. Pure.
+//! Decides which live servers a new base is compared with, in which order, and which of them get the password. This module is pure.
 //!
-//! A replica announces its own address, and may lie. So the password goes only to a replica that has sent it, or to an address in a
-//! proxy's settings (H28). The master comes last, because its fork delays clients.
+//! A replica announces its own address, and may lie. So the password goes only to a replica that has sent it, or to an address in a proxy's
+//! settings (H28). The master comes last, because its fork delays clients.
 
 #[cfg(test)]
 mod tests;
@@ -21,9 +21,9 @@ pub(super) struct Candidate {
     /// Where the replay connects.
     pub(super) address: String,
     pub(super) is_master: bool,
-    /// It may get the password.
+    /// Whether it may get the password.
     pub(super) is_trusted: bool,
-    /// Whether that address speaks TLS. `None`: as the replay's settings say.
+    /// Whether that address uses TLS. With `None`, the replay's settings decide.
     pub(super) is_tls: Option<bool>,
     /// The addresses under which a replay may know it. All of them are reloaded if it differs. The master has none.
     pub(super) links: Vec<String>,
@@ -40,14 +40,14 @@ impl fmt::Display for Candidate {
 pub(super) struct Servers<'a> {
     /// The replay's machine and network namespace.
     pub(super) network: &'a str,
-    /// Its own replicas, the furthest one first.
+    /// Its own replicas, the most advanced first.
     pub(super) own: Vec<Follower>,
     /// The cells' servers.
     pub(super) upstreams: Vec<Upstream>,
 }
 
 impl Servers<'_> {
-    /// The load that the replay offers with. A replay that reaches no server leaves the turn to the master's replay.
+    /// Returns the load that the replay reports in its offer. A replay that reaches no server leaves the turn to the master's replay.
     pub(super) fn load(&self) -> u32 {
         let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
         match self.own.len() {
@@ -61,7 +61,7 @@ impl Servers<'_> {
         self.own.is_empty() && matches!(&self.upstreams[..], [only] if only.is_master)
     }
 
-    /// The candidates in order. `others` are the online replicas of other replays.
+    /// Returns the candidates in order. `others` are the online replicas of other replays.
     pub(super) fn candidates(&self, others: &[String]) -> Vec<Candidate> {
         let replica = |address: &String, is_trusted: bool| Candidate {
             address: address.clone(),
@@ -112,7 +112,7 @@ impl Servers<'_> {
         all
     }
 
-    /// The cells' servers whose address means here what it means to their proxy.
+    /// Returns the cells' servers whose address leads to the same server from here as from their proxy.
     fn reachable(&self) -> impl Iterator<Item = &Upstream> {
         self.upstreams
             .iter()
@@ -123,7 +123,8 @@ impl Servers<'_> {
         !self.network.is_empty() && upstream.network == self.network
     }
 
-    /// A replay on a host without a cell reaches a cell's server at the cell's host. Other replays have a safer address.
+    /// Whether `address` is a cell's host with its server's port. A replay on a host without a cell reaches the server there. Other replays
+    /// have a safer address.
     fn is_port_of_a_cell(&self, address: &str) -> bool {
         let matches =
             |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);
@@ -137,7 +138,7 @@ fn port_of(address: &str) -> Option<&str> {
     address.rsplit_once(':').map(|(_, port)| port)
 }
 
-/// Whether an address leads to another place on each host.
+/// Whether an address leads to a different server on each host.
 fn is_local(address: &str) -> bool {
     let host = host_of(address);
     address.starts_with(UNIX)

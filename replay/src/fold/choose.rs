@@ -1,4 +1,4 @@
-//! Finds a live server whose dataset stands at a committed offset after the base.
+//! Finds a live server whose dataset is at a committed offset after the base.
 
 use super::build::{Fold, FoldError};
 use super::candidates::{Candidate, Servers};
@@ -14,7 +14,7 @@ use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The servers that the replay knows now.
+/// Returns the servers that the replay knows now.
 pub(super) fn servers(shared: &Shared) -> Servers<'_> {
     Servers {
         network: &shared.network,
@@ -24,7 +24,7 @@ pub(super) fn servers(shared: &Shared) -> Servers<'_> {
 }
 
 impl Fold<'_> {
-    /// Reads the first candidate that can be compared with a new base. Returns the offset for that base too.
+    /// Reads the first candidate that can be compared with a new base. Also returns the offset for that base.
     pub(super) async fn live(
         &self,
         journal: &Description,
@@ -45,7 +45,8 @@ impl Fold<'_> {
         Err(last)
     }
 
-    /// A replica that has just loaded its base counts only after its first acknowledgement, and after its replay's next report.
+    /// Returns the candidates, and waits briefly if no replica is online. A replica that has just loaded its base counts only after its
+    /// first acknowledgement and its replay's next report.
     async fn wait_for_candidates(&self) -> Vec<Candidate> {
         let env = &self.shared.env;
         let until = env.now().plus(LIVE_REPLICA_WAIT);
@@ -65,7 +66,7 @@ impl Fold<'_> {
         }
     }
 
-    /// The online replicas that other replays feed.
+    /// Returns the online replicas that other replays feed.
     async fn other_replicas(&self, servers: &Servers<'_>) -> Vec<String> {
         let nodes = self.shared.client.status().await;
         let reports = nodes.into_iter().filter_map(|(_, status)| status.ok());
@@ -126,7 +127,7 @@ impl Fold<'_> {
         self.config.auth.clone().filter(|_| server.is_trusted)
     }
 
-    /// The environment whose network reaches `server`.
+    /// Returns an environment whose network reaches `server`, with TLS if needed.
     fn env_towards(&self, server: &Candidate) -> Result<Env, FoldError> {
         let env = self.shared.env.clone();
         match (self.config.tls.clone(), server.is_tls) {

@@ -1,7 +1,7 @@
-//! What a live server holds, and at which offset: its RDB, asked for as a replica of it would.
+//! Reads a live server's dataset and offset by requesting its RDB, as a replica would.
 //!
-//! A stock replica passes its master's stream on, so the offset that it names with its RDB is the journal's. It goes on serving
-//! meanwhile; it forks once. Nothing of what it sends is kept but what the RDB says.
+//! A stock replica passes on its master's stream, so the offset that it names with its RDB is a journal offset. The server forks once and
+//! keeps serving. Only a summary of the RDB is kept, not its bytes.
 //!
 //! The request is `rdb-only` and acknowledges nothing. So a master never counts it for `WAIT` or `min-replicas-to-write`.
 
@@ -17,17 +17,17 @@ use std::io;
 use std::ops::Range;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// What a live replica holds.
+/// The dataset of a live server, and its position.
 #[derive(Clone, Debug)]
 pub(super) struct Live {
-    /// The replid that it names.
+    /// The replid that the server named.
     pub(super) replid: ReplId,
-    /// Everything before it is in the RDB, and nothing else.
+    /// The RDB holds exactly the effects before this offset.
     pub(super) at: Offset,
     pub(super) content: Content,
 }
 
-/// Why nothing is known of what a live replica holds.
+/// Why a live server could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LiveError {
     #[error("it can't be reached: {0}")]
@@ -52,11 +52,11 @@ struct Link {
     input: BytesMut,
 }
 
-/// Reads what the replica at `address` holds. `version` is that of the server that will be compared with it: what a Valkey writes
-/// depends on who asks (H24).
+/// Reads the dataset of the server at `address`. `version` is that of the scratch server, because a Valkey chooses its RDB format by the
+/// version that the requester announces (H24).
 ///
 /// # Errors
-/// [`LiveError`].
+/// When the server can't be reached, refuses, falls silent or sends an invalid RDB.
 pub(super) async fn read(
     env: &Env,
     address: &str,
@@ -64,7 +64,7 @@ pub(super) async fn read(
     version: Option<String>,
 ) -> Result<Live, LiveError> {
     let mut link = Link::connect(env, address).await?;
-    // A history that nobody has: whoever is asked for it gives its all.
+    // No server knows this random replid, so the request forces a full sync.
     let stranger = ReplId::from_random(env.random_bytes());
     let identity = ReplicaIdentity {
         auth,
@@ -83,7 +83,7 @@ pub(super) async fn read(
 /// Reads the bytes `range` of the stream `replid` from the backlog of the master at `address`.
 ///
 /// # Errors
-/// [`LiveError`].
+/// When the master can't be reached, refuses or falls silent, or its backlog lacks the range.
 pub(super) async fn stream(
     env: &Env,
     address: &str,
@@ -153,7 +153,7 @@ impl Link {
                     return Err(LiveError::Refused(why));
                 }
                 None if out.is_empty() => {
-                    // It sends newlines while it can't answer yet.
+                    // The server sends newlines until it can reply.
                     let left = until.since(self.env.now());
                     self.more(left.min(LIVE_SILENCE_MAX)).await?;
                 }
@@ -164,8 +164,8 @@ impl Link {
 
     async fn rdb(&mut self) -> Result<Content, LiveError> {
         let (mut transfer, mut sketch) = (Transfer::default(), Sketch::default());
-        // Newlines keep the connection alive for as long as it likes before the header: it forks first, and may have another child to
-        // wait for.
+        // Before the header, the server can send newlines for any length of time: it must fork, and may first wait for another child
+        // process.
         let until = self.env.now().plus(LIVE_ANSWER_DEADLINE);
         while !transfer.is_whole() {
             if self.input.is_empty() {

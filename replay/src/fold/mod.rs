@@ -1,14 +1,12 @@
-//! Fold: a new base, made off to the side.
+//! Compacts the journal into a new base, beside normal operation.
 //!
-//! A *scratch* server of our own is fed the journal's base and the editlogs behind it over a replica link up to one exact offset
-//! (H20), and writes its RDB while it is a replica still, or the selected database would be missing from it. What decides about that
-//! RDB is a live server: it must say the same at the same offset (H19; a scratch server that is compared with itself proves
-//! nothing). Only then is it given to the journal's nodes and made the journal's base. Whatever fails on the way, the old base and
-//! every editlog are as they were, and nothing is left in the scratch server's place.
+//! A *scratch* server gets the journal's base and the stream after it over a replica link, up to one exact offset (H20). It writes its RDB
+//! while it is still a replica, because otherwise the RDB would lack the selected database. A live server must then hold the same data at
+//! the same offset (H19); comparing a scratch server with itself would prove nothing. Only then is the RDB uploaded to the nodes and
+//! committed as the base. If any step fails, the old base and all editlogs are unchanged, and the scratch directory is removed.
 //!
-//! In data-path order: whose turn it is ([`turn`]); which live server is read ([`candidates`], [`choose`]); what it holds, and
-//! where ([`live`]); all of it together
-//! ([`build`]); and the way to the nodes ([`give`]).
+//! In data-path order: [`turn`] waits for this replay's turn, [`candidates`] and [`choose`] select the live server, [`live`] reads its
+//! dataset and offset, and [`build`] runs all the steps.
 
 mod build;
 mod candidates;

@@ -1,32 +1,32 @@
-//! What came of this replay's folds, for monitoring.
+//! Counts this replay's compactions for the metrics.
 
 use redoubt_types::Base;
 use std::time::Duration;
 
-/// Since the program started.
+/// The results of all compactions since the program started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FoldTally {
-    /// Those that gave the journal a new base.
+    /// The number of compactions that committed a new base.
     pub(crate) done: u64,
-    /// Those that came to nothing.
+    /// The number of failed compactions.
     pub(crate) failed: u64,
-    /// The last one that was done.
+    /// The last successful compaction.
     pub(crate) last: Option<Folded>,
 }
 
-/// A fold that was done.
+/// A successful compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Folded {
     /// How long it took.
     pub(crate) took: Duration,
-    /// Of its base.
+    /// The size of its base.
     pub(crate) bytes: u64,
-    /// Keys in it.
+    /// The number of keys in its base.
     pub(crate) keys: u64,
 }
 
 impl FoldTally {
-    /// One made `base` in that time.
+    /// Records a compaction that produced `base` in the time `took`.
     pub(crate) fn done(&mut self, base: &Base, took: Duration) {
         self.done += 1;
         self.last = Some(Folded {

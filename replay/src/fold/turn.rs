@@ -1,4 +1,4 @@
-//! When a fold is this replay's to do: it tells the journal's leader every second that it could, or how far it is.
+//! Waits for this replay's turn to compact. Every second it sends the leader an offer, or the progress of its running compaction.
 
 use super::build::Fold;
 use super::choose::servers;
@@ -12,14 +12,14 @@ use redoubt_types::limits::{FOLD_OFFER_EVERY, RPC_DEADLINE};
 use redoubt_types::{BootTime, HolderId};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A fold that runs.
+/// A running compaction.
 struct Running {
     task: Task<Result<(), String>>,
     progress: Arc<Mutex<String>>,
 }
 
-/// What speaks against folding here, known before a fold is due: a journal that nobody can fold is never trimmed, and people should hear of
-/// that while there is room.
+/// Checks in advance whether this replay can compact. A journal that no replay can compact is never trimmed, so administrators need a
+/// warning while there is still space.
 #[derive(Default)]
 struct Doubt {
     program: Option<Program>,
@@ -28,7 +28,7 @@ struct Doubt {
 }
 
 impl Doubt {
-    /// Looks into it, now and then.
+    /// Repeats the check if it is due.
     async fn look(&mut self, shared: &Shared, config: &FoldConfig) {
         let now = shared.env.now();
         if self.looked.is_some_and(|at| now.since(at) < FOLD_DOUBT_EVERY) {
@@ -57,7 +57,7 @@ impl Doubt {
                 none.insert(program.map_err(|e| e.to_string())?)
             }
         };
-        // Without a quorum nothing is folded, and nothing new is known.
+        // Without a quorum no compaction runs, so keep the previous result.
         match shared.client.describe(RPC_DEADLINE).await {
             Ok(journal) => Ok(program.unfit(&journal)),
             Err(_) => Ok(self.why.take()),
@@ -65,7 +65,7 @@ impl Doubt {
     }
 }
 
-/// Takes turns for ever. Dropping the future ends a fold that runs, and leaves nothing of it.
+/// Offers to compact, and compacts on each turn, for ever. Dropping the future stops a running compaction and removes its files.
 pub(crate) async fn take_turns(shared: Arc<Shared>, name: String, config: FoldConfig) {
     let env = &shared.env;
     clear_litter(env, &config.scratch.dir);
@@ -73,7 +73,7 @@ pub(crate) async fn take_turns(shared: Arc<Shared>, name: String, config: FoldCo
         return;
     };
     let mut running: Option<Running> = None;
-    // What came of the last one, until it was told.
+    // The result of the last compaction, until the leader has received it.
     let mut ended: Option<FoldReport> = None;
     let mut doubt = Doubt::default();
     loop {
@@ -106,7 +106,7 @@ pub(crate) async fn take_turns(shared: Arc<Shared>, name: String, config: FoldCo
             shared.registry().told_elsewhere(&differing);
         }
         match (offered, &running) {
-            // Nobody leads, or says so: whoever leads next is told again.
+            // No leader responded. The next round repeats the report.
             (Err(_), _) => {}
             (Ok(yours), None) => {
                 ended = None;
@@ -124,7 +124,7 @@ pub(crate) async fn take_turns(shared: Arc<Shared>, name: String, config: FoldCo
     }
 }
 
-/// What came of a fold, for the log and for the journal.
+/// Converts a compaction's result to the report for the leader.
 fn told(done: Option<Result<(), String>>) -> FoldReport {
     match done {
         Some(Ok(())) => FoldReport::Done,

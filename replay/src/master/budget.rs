@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 struct Reservation {
     bytes: usize,
-    /// Since when the link's write has waited for the replica.
+    /// When the link's current write began to wait for the replica.
     waits_since: Option<BootTime>,
     replaced: Arc<Notify>,
 }
@@ -32,7 +32,7 @@ pub(super) struct Share<'a> {
     budget: &'a Budget,
     link: u64,
     replaced: Arc<Notify>,
-    /// The link may use large buffers.
+    /// Whether the link may use large buffers.
     pub(super) is_large: bool,
 }
 
@@ -80,7 +80,7 @@ impl Share<'_> {
         self.budget.lock().get_mut(&self.link).map(change);
     }
 
-    /// Returns the memory that only the base needed.
+    /// Frees the memory that only the base needed.
     pub(super) fn base_sent(&self) {
         if !self.is_large {
             self.update(|r| r.bytes = SMALL_LINK_BYTES);

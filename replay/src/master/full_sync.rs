@@ -1,7 +1,7 @@
-//! A full sync: the base, as a stock replica takes it.
+//! Sends the base to a stock replica in a full sync.
 //!
-//! Promises that a base's last byte is sent only once all of it was as its checksum says (H16): what is cut or damaged never looks whole
-//! to a replica, which throws it away and asks again. Holds a few chunks, whatever the base's size.
+//! The last byte of a base is sent only after the checksum of the whole base has matched (H16). So a truncated or damaged base never looks
+//! complete to the replica, which discards it and asks again. Only a few chunks are in memory, whatever the base's size.
 
 use super::budget::Share;
 use super::link::LinkError;
@@ -13,14 +13,14 @@ use redoubt_resp::psync::empty_rdb;
 use redoubt_types::Base;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-/// RDB versions that only Valkey writes begin here: below it the two count alike up to 11.
+/// The first of the RDB versions that only Valkey writes.
 const VALKEY_RDB_MIN: u32 = 80;
 /// The newest version that Redis and Valkey have in common.
 const COMMON_RDB_MAX: u32 = 11;
-/// The first Valkey that reads versions of its own.
+/// The first major version of Valkey that reads Valkey's own RDB versions.
 const VALKEY_RDB_SINCE: u32 = 9;
 
-/// What is given to a replica ahead of the stream.
+/// The base that a replica gets before the stream.
 pub(super) struct FullSync {
     bytes: u64,
     /// The first chunk: the whole base, if there is no reader.
@@ -28,11 +28,11 @@ pub(super) struct FullSync {
     reader: Option<BaseReader>,
 }
 
-/// Whether a replica that announced `version` can load `base`. Of the servers that announce one all are Valkeys; of one that does not,
-/// nothing is known.
+/// Checks that a replica that announced `version` can load `base`. Only Valkey announces a version. Nothing is known about other replicas,
+/// so they pass.
 ///
 /// # Errors
-/// Why not, in a sentence that names both.
+/// When the replica can't load the base. The message names both versions.
 pub(super) fn readable(base: &Base, version: Option<&str>) -> Result<(), String> {
     let Some((version, major)) = version.and_then(|v| Some((v, v.split('.').next()?.parse::<u32>().ok()?)))
     else {
@@ -52,10 +52,10 @@ pub(super) fn readable(base: &Base, version: Option<&str>) -> Result<(), String>
 }
 
 impl FullSync {
-    /// Begins to read `base`, or the empty one if the journal has none yet.
+    /// Starts reading `base`. Uses an empty RDB if the journal has no base yet.
     ///
     /// # Errors
-    /// When no node gives its first bytes.
+    /// When no node sends the first chunk.
     pub(super) async fn begin(env: &Env, client: &Client, base: Option<Base>) -> Result<Self, ClientError> {
         let Some(base) = base else {
             let first = Bytes::from_static(empty_rdb());
@@ -76,15 +76,16 @@ impl FullSync {
         })
     }
 
-    /// Bytes of the base.
+    /// Returns the size of the base.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Sends it, length first.
+    /// Sends the base's length and then its bytes.
     ///
     /// # Errors
-    /// [`LinkError`]; the replica has not had the last byte then, and the connection is to be closed.
+    /// When the base can't be read or the replica stops reading. The replica then lacks the last byte, and the caller must close the
+    /// connection.
     pub(super) async fn send(
         self,
         env: &Env,
@@ -95,7 +96,7 @@ impl FullSync {
         write(env, writer, format!("${bytes}\r\n").as_bytes()).await?;
         let mut chunk = first;
         if let Some(mut reader) = reader {
-            // The reader tells behind the last chunk whether they were right, all of them.
+            // Hold back one chunk: the reader reports a wrong overall checksum only after the last chunk.
             while let Some(next) = reader.next().await.map_err(LinkError::Base)? {
                 share.write(env, write(env, writer, &chunk)).await?;
                 chunk = next;
@@ -105,7 +106,7 @@ impl FullSync {
     }
 }
 
-/// Writes, as long as the other end takes anything: a stock replica that reads nothing for that long is stuck.
+/// Writes `bytes`, and fails if the replica reads nothing for too long. A stock replica is stuck by then.
 async fn write(env: &Env, writer: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> Result<(), LinkError> {
     while !bytes.is_empty() {
         let written = env.timeout(REPLICA_SILENCE_MAX, writer.write(bytes)).await;

@@ -1,9 +1,8 @@
-//! One replica's connection: handshake, answer, stream.
+//! Serves one replica's connection: the handshake, the reply to PSYNC, and the stream.
 //!
-//! Promises that a PSYNC is answered only against a quorum-confirmed tail (H8), that nothing but newlines is
-//! sent while that is waited for, and that once the stream has begun not one byte of our own is added (H15).
-//! Buffers one entry and [`LINK_BUFFER_BYTES`]; what the replica does not take is not read from the journal. What may be sent is
-//! decided by [`LinkPlan`].
+//! A PSYNC is answered only from a quorum-confirmed tail (H8), and only newlines are sent until that tail is known. Once the stream has
+//! begun, the link adds no bytes of its own (H15). It buffers one entry and [`LINK_BUFFER_BYTES`], and reads the journal only as fast as
+//! the replica reads. [`LinkPlan`] decides what may be sent.
 
 use super::budget::Share;
 use super::full_sync::{FullSync, readable};
@@ -57,12 +56,12 @@ pub(super) enum LinkError {
     Stalled,
 }
 
-/// A replica that asked, registered as long as this lives: also when the link's task is dropped.
+/// A replica that has sent PSYNC. Dropping this removes it from the registry, even if the link's task is cancelled.
 struct Replica {
     shared: Arc<Shared>,
     id: u64,
     address: String,
-    /// It is being sent a base, and says nothing meanwhile.
+    /// Whether it is receiving a base. It sends nothing meanwhile.
     takes_base: AtomicBool,
 }
 
@@ -77,7 +76,7 @@ impl Replica {
         }
     }
 
-    /// The journal's client, with the buffers that `share` allows.
+    /// Returns the journal's client, with the buffers that `share` allows.
     fn client(&self, share: &Share<'_>) -> Client {
         match share.is_large {
             true => self.shared.client.clone(),
@@ -114,7 +113,7 @@ pub(super) async fn serve(shared: Arc<Shared>, id: u64, conn: Box<dyn Conn>, pee
     }
 }
 
-/// The link's life; returns the step that ended its replid.
+/// Runs the link. Returns the lineage step that ended its replid.
 async fn link(
     shared: &Arc<Shared>,
     id: u64,
@@ -128,7 +127,7 @@ async fn link(
         .await;
     let (asked, handshake) = match asked.map_err(|_| LinkError::Slow)? {
         Err(error @ LinkError::Handshake(_)) => {
-            // It was told why; closing with unread bytes could take that from it.
+            // The replica was sent the reason. Closing with unread input could discard that message.
             conn.shutdown().await?;
             drain(shared, &mut conn).await;
             return Err(error);
@@ -174,10 +173,10 @@ async fn handshake(
     loop {
         let asked = handshake.feed(input, &mut out);
         if let Err(error) = &asked {
-            // Before PSYNC is answered a line adds nothing to a stream (H15).
+            // PSYNC is not answered yet, so this line is not part of any stream (H15).
             out.put_slice(format!("-ERR {error}\r\n").as_bytes());
         }
-        // Also before an error is acted on: the replica's log should say what we said.
+        // Write before handling an error, so that the replica can log our reply.
         conn.write_all(&out).await?;
         out.clear();
         if let Some(asked) = asked? {
@@ -187,8 +186,7 @@ async fn handshake(
     }
 }
 
-/// Waits for what the answer depends on, and keeps the replica waiting with newlines meanwhile, which a stock
-/// replica takes for a master that is preparing an answer.
+/// Awaits `wanted`, and sends newlines to the replica meanwhile. To a stock replica, newlines mean that the master is preparing its reply.
 async fn keep_waiting<T>(
     shared: &Shared,
     conn: &mut Box<dyn Conn>,
@@ -206,7 +204,7 @@ async fn keep_waiting<T>(
                 conn.write_all(b"\n").await?;
                 newline_at = env.now().plus(KEEPALIVE_EVERY);
             }
-            // Nothing is expected, but a replica that goes away must not be waited for.
+            // No input is expected. Read anyway, to notice a replica that disconnects.
             read = read_more(conn, input) => {
                 read?;
                 if input.len() > HANDSHAKE_REQUEST_BYTES_MAX {
@@ -217,7 +215,7 @@ async fn keep_waiting<T>(
     }
 }
 
-/// Answers the PSYNC. Nothing but the base, if it is a full sync, and the stream may be written from here on.
+/// Answers the PSYNC. After this, only the base of a full sync and the stream may be written.
 async fn give_answer<'a>(
     replica: &'a Replica,
     asked: &PsyncRequest,
@@ -227,7 +225,7 @@ async fn give_answer<'a>(
 ) -> Result<(LinkPlan, Option<FullSync>, Share<'a>), LinkError> {
     let shared = &replica.shared;
     if !asked.psync2 {
-        // It could not be told the newest replid, which every answer must name (H15).
+        // Without psync2 the replica can't receive the newest replid, which every reply must name (H15).
         return refuse(conn, "this master needs replicas with capa psync2").await;
     }
     let (had_base, differs) = {
@@ -247,7 +245,7 @@ async fn give_answer<'a>(
         base,
         ..
     } = description;
-    // What a span begins with is chosen by whoever made it, and some node has what follows.
+    // The span's creator chose its base, and some node has the stream after that base.
     let base = shared.span.as_ref().map_or(base, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = if shared.span.is_some() { base_at } else { beginning };
@@ -261,8 +259,8 @@ async fn give_answer<'a>(
         PsyncAnswer::FullResync { at, .. } if at < beginning => {
             return refuse(conn, "the journal has no base to begin from").await;
         }
-        // What the replica has is not given up for a base that it can't load (H24), or that can't be had (H16): both are seen to
-        // before it is told of a full sync.
+        // A replica must not discard its data for a base that it can't load (H24) or that can't be read (H16). So check both before
+        // announcing the full sync.
         PsyncAnswer::FullResync { at, .. } => {
             if let Some(why) = base
                 .as_ref()
@@ -291,7 +289,7 @@ async fn give_answer<'a>(
         .answered(&replica.address, replica.id, replid, from, full.is_some());
     let (address, offset, tail) = (&replica.address, from.get(), position.tail.get());
     match &full {
-        // A server of ours or one that is rebuilt: no replica lost anything.
+        // This is a scratch server or a rebuild target, so no replica loses data.
         Some(full) if shared.span.is_some() => {
             let bytes = full.bytes();
             tracing::info!(address, %replid, offset, bytes, "feeding it from the base");
@@ -322,10 +320,10 @@ fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
     }
 }
 
-/// Sends the replica away without making it forget what it holds: after `-NOMASTERLINK` a stock replica
-/// keeps its replid and offset and tries again, after any other error it would drop both.
+/// Refuses the replica without making it lose its position. After `-NOMASTERLINK` a stock replica keeps its replid and offset and tries
+/// again. After any other error it drops both.
 async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str) -> Result<T, LinkError> {
-    // One line, whatever it is made of.
+    // The reply must be a single line.
     let line = why.replace(['\r', '\n'], " ");
     conn.write_all(format!("-NOMASTERLINK {line}\r\n").as_bytes())
         .await?;
@@ -333,8 +331,7 @@ async fn refuse<T>(conn: &mut Box<dyn Conn>, why: &str) -> Result<T, LinkError> 
     Err(LinkError::Refused(line))
 }
 
-/// Gives the replica its base, if it is to have one, and feeds it until its replid ends; the connection is then closed behind the
-/// last byte.
+/// Sends the base, if this is a full sync, and then the stream until the link's replid ends. Closes the connection after the last byte.
 async fn stream(
     replica: &Replica,
     share: &Share<'_>,
@@ -353,7 +350,7 @@ async fn stream(
         let mut buffered = BufWriter::with_capacity(LINK_BUFFER_BYTES, &mut writer);
         let fed = feed(replica, share, plan, &mut buffered).await;
         if fed.is_err() {
-            // The buffered bytes are verified, so the replica may have them. It must not hide or hold back the error.
+            // The buffered bytes are verified, so the replica may have them. The flush must not hide or delay the error.
             let _unsent = replica.shared.env.timeout(CLOSE_DEADLINE, buffered.flush()).await;
         }
         let next = fed?;
@@ -371,8 +368,8 @@ async fn stream(
         never = mark_online(replica) => match never {},
         fed = given => fed?,
     };
-    // Half of the close first: with unread acknowledgements, closing at once would reset the connection and
-    // might take bytes from the replica that it has not read yet.
+    // Close the write side first. With unread acknowledgements, a full close would reset the connection, and the replica could lose bytes
+    // that it has not read yet.
     writer.shutdown().await?;
     drain(&replica.shared, &mut reader).await;
     Ok(next)
@@ -381,7 +378,7 @@ async fn stream(
 /// Marks the replica as online once it has caught up with the tail (H29). Never ends.
 async fn mark_online(replica: &Replica) -> std::convert::Infallible {
     let (shared, mut catch_up) = (&replica.shared, CatchUp::default());
-    // A span has its own end, and no readers.
+    // A span has its own end, and no clients read from its server.
     while shared.span.is_none() {
         let held = shared.registry().held(&replica.address, replica.id);
         if let Some(held) = held
@@ -395,7 +392,7 @@ async fn mark_online(replica: &Replica) -> std::convert::Infallible {
     pending().await
 }
 
-/// Waits until the link is to be closed because the replica differs.
+/// Waits until the link must close because the replica differs from the journal.
 async fn expelled(replica: &Replica) {
     let mut differing = replica.shared.differing.subscribe();
     while !replica.shared.registry().is_expelled(replica.id) {
@@ -416,8 +413,8 @@ async fn drain(shared: &Shared, reader: &mut (impl AsyncRead + Unpin)) {
     let _late = shared.env.timeout(CLOSE_DEADLINE, closed).await;
 }
 
-/// Passes on what the plan lets through; returns the step that ended the link's replid, or `None` at the end of a span.
-/// It flushes `writer` before it waits for the journal, so only entries that are ready together share a write.
+/// Sends the bytes that the plan allows. Returns the step that ended the link's replid, or `None` at the end of a span. It flushes `writer`
+/// before it waits for the journal, so only entries that are ready together share a write.
 async fn feed(
     replica: &Replica,
     share: &Share<'_>,
@@ -438,8 +435,8 @@ async fn feed(
                 tailer.next().await?
             }
         };
-        // The lineage first: a promotion may have come between the answer and the tail's start, and an entry
-        // must not be looked at before the link knows where its replid ends.
+        // Handle the lineage first. A promotion may have happened between the reply to PSYNC and the tail's start, and the link must know
+        // where its replid ends before it handles an entry.
         let mut verdict = plan.verdict()?;
         if let Some(lineage) = tailer.lineage()
             && lineage.len() != steps_known
@@ -451,7 +448,7 @@ async fn feed(
             verdict = match event {
                 TailEvent::Entry(entry) => {
                     let bytes = plan.entry(entry.start, entry.bytes, entry.replid)?;
-                    // Told before it is written, or an acknowledgement could overtake it.
+                    // Record the offset before writing, or the acknowledgement could arrive first.
                     replica.sent(plan.position());
                     share.write(env, writer.write_all(&bytes)).await?;
                     plan.verdict()?
@@ -468,8 +465,8 @@ async fn feed(
     }
 }
 
-/// Reads acknowledgements until the replica is gone. One that takes a base is silent until it loads it, and then sends newlines: how long
-/// it may take for the base is bounded where that is sent.
+/// Reads acknowledgements until the replica is gone. A replica is silent while it receives a base, and sends newlines while it loads it.
+/// The code that sends the base has its own timeout.
 async fn acknowledgements(
     replica: &Replica,
     reader: &mut (impl AsyncRead + Unpin),

@@ -1,4 +1,4 @@
-//! The replicas' side: a stock server's master, over PSYNC.
+//! Acts as the master of stock replicas, over PSYNC.
 
 mod budget;
 mod full_sync;

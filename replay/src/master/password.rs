@@ -9,14 +9,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Servers get a new password one by one. So a file's present content counts, and its content at the start or the last SIGHUP.
+/// The accepted passwords of a port. Servers get a new password one by one, so both the file's current content and its content at the start
+/// or the last SIGHUP are valid.
 pub(super) struct PortPassword {
     loaded: watch::Receiver<String>,
     file: Option<PathBuf>,
 }
 
 impl PortPassword {
-    /// A password that never changes.
+    /// Uses a password that never changes.
     pub(super) fn fixed(password: String) -> Self {
         PortPassword {
             loaded: watch::channel(password).1,
@@ -38,7 +39,7 @@ impl PortPassword {
         })
     }
 
-    /// Whether the replica has shown the password.
+    /// Whether the replica has sent the password.
     pub(super) fn admits(&self, env: &Env, handshake: &MasterHandshake) -> bool {
         let present = || read_password(&**env.files(), self.file.as_ref()?).ok();
         handshake.has_shown(&self.loaded.borrow()) || present().is_some_and(|new| handshake.has_shown(&new))

@@ -1,4 +1,4 @@
-//! The ports that replicas connect to. Each has its own limits, so strangers at the plain port can't fill the TLS port.
+//! The ports that replicas connect to. Each has its own limits, so connections to the plain port can't fill the TLS port.
 
 use crate::config::{CONNECTIONS_MAX, Config};
 use crate::error::Error;
@@ -57,10 +57,10 @@ pub(super) async fn listen_with_tls(
     ))
 }
 
-/// A port's setting, and why the port is unsafe, if it is.
+/// The name of a port's setting, with a warning if the port is unsafe.
 pub(crate) type Exposure = (&'static str, Option<String>);
 
-/// Finds the ports that give the data to strangers.
+/// Finds the ports that expose the data without authentication.
 pub(super) fn exposures(config: &Config) -> Vec<Exposure> {
     let servers_have_password = config.fold.as_ref().is_some_and(|fold| fold.auth.is_some());
     let warning = |address: &str| {

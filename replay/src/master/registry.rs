@@ -1,8 +1,8 @@
-//! The replicas, as people are told of them. Pure.
+//! Tracks the replicas' state for status reports. This module is pure.
 //!
-//! Decides nothing about what is sent: what a replica claims to have is shown, never relied on. Promises
-//! bounded memory, however many connections come and go under however many addresses. One address is shown
-//! once, as its newest link has it; full syncs are counted per address across its links.
+//! A replica's claimed offset is only reported, and never decides what is sent. Memory stays bounded, however many connections and
+//! addresses come and go. Each address appears once, with the state of its newest link. Full syncs are counted per address, across its
+//! links.
 
 use redoubt_client::ReplicaReport;
 use redoubt_types::{Offset, ReplId};
@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{DIFFERING_TOLD_MAX, REPLICA_ADDRESSES_MAX};
 
-/// `host:port` of a replica: what it announced, the rest from where it connected.
+/// Returns a replica's `host:port`. It uses the announced values, and takes the rest from the peer address.
 pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String {
     let (peer_ip, peer_port) = peer.rsplit_once(':').unwrap_or((peer, "0"));
-    // Shown to people and sent to the journal: a name, not whatever a stranger wrote.
+    // The address is displayed and sent to the journal, so accept only a plausible name.
     let plain = |ip: &&str| (1..=255).contains(&ip.len()) && ip.bytes().all(|b| b.is_ascii_graphic());
     let ip = ip.filter(plain).unwrap_or(peer_ip);
     let port = port.map_or(peer_port.to_owned(), |p| p.to_string());
@@ -24,16 +24,16 @@ pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String
     }
 }
 
-/// Where a link stands.
+/// The state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
-    /// It asked, and the answer waits for a quorum-confirmed tail.
+    /// The replica has sent PSYNC, and the reply waits for a quorum-confirmed tail.
     Waiting,
-    /// It was sent a base and has not acknowledged anything yet.
+    /// The replica gets a base, and has not acknowledged anything yet.
     Sync,
-    /// It has loaded its base, and applies older history.
+    /// The replica has loaded its base, and is applying older history.
     CatchingUp,
-    /// It has reached the tail, and follows.
+    /// The replica has reached the tail, and follows it.
     Online,
 }
 
@@ -47,10 +47,10 @@ impl LinkState {
     }
 }
 
-/// One link as it was last seen.
+/// The last known state of one link.
 #[derive(Clone, Debug)]
 struct Link {
-    /// Which connection it is: a newer one of the same address replaces it.
+    /// The connection's id. A newer connection from the same address replaces this link.
     id: u64,
     state: LinkState,
     acked: Offset,
@@ -65,9 +65,9 @@ struct Link {
 pub(crate) struct Follower {
     /// The address that it announced. Nothing proves that it listens there.
     pub(crate) address: String,
-    /// It has caught up with the tail.
+    /// Whether it has caught up with the tail.
     pub(crate) is_online: bool,
-    /// It has sent the password with which the replay logs in to servers.
+    /// Whether it has sent the password with which the replay logs in to servers.
     pub(crate) showed_password: bool,
 }
 
@@ -78,19 +78,19 @@ pub(crate) struct Registry {
     /// The replid that the last PSYNC was answered with.
     newest: Option<ReplId>,
     full_syncs: BTreeMap<String, u64>,
-    /// Those of addresses that were forgotten included.
+    /// The total of full syncs, including those of forgotten addresses.
     all_full_syncs: u64,
     trouble: Option<String>,
-    /// Addresses that hold something else than the journal says, as long as they have not had a base since.
+    /// The replicas that differ from the journal and have not loaded a base since.
     differing: BTreeSet<String>,
-    /// Such that others feed, as long as nobody was told.
+    /// The differing replicas of other replays, until they are reported to the leader.
     elsewhere: BTreeSet<String>,
-    /// Links that are to be closed for that.
+    /// The links that must close because their replica differs.
     expelled: BTreeSet<u64>,
 }
 
 impl Registry {
-    /// A replica at `address` asked for the stream over connection `id`.
+    /// Records that the replica at `address` has sent PSYNC on connection `id`.
     pub(crate) fn waiting(&mut self, address: &str, id: u64) {
         let link = Link {
             id,
@@ -103,8 +103,8 @@ impl Registry {
         self.links.insert(address.to_owned(), link);
     }
 
-    /// Connection `id` was answered: it is fed under `replid` from `from` on, with a full sync or without.
-    /// Returns how many full syncs the address has had.
+    /// Records the reply on connection `id`: the stream of `replid` starts at `from`, after a full sync if `full`. Returns how many full
+    /// syncs the address has had.
     pub(crate) fn answered(
         &mut self,
         address: &str,
@@ -116,7 +116,7 @@ impl Registry {
         if let Some(link) = self.link(address, id) {
             link.replid = Some(replid);
             link.sent = from;
-            // A replica that continues holds everything before `from`: it said so by asking.
+            // A replica that continues has everything before `from`, as its PSYNC said.
             link.acked = from;
             link.state = if full {
                 LinkState::Sync
@@ -131,47 +131,47 @@ impl Registry {
         self.full_syncs(address)
     }
 
-    /// Connection `id` has sent the password with which the replay logs in to servers.
+    /// Records that connection `id` has sent the password with which the replay logs in to servers.
     pub(crate) fn showed_password(&mut self, address: &str, id: u64) {
         if let Some(link) = self.link(address, id) {
             link.showed_password = true;
         }
     }
 
-    /// The offset that the replica of connection `id` has acknowledged, once it has loaded its base.
+    /// Returns the offset that the replica of connection `id` has acknowledged, once it has loaded its base.
     pub(crate) fn held(&mut self, address: &str, id: u64) -> Option<Offset> {
         let link = self.link(address, id)?;
         (link.state >= LinkState::CatchingUp).then_some(link.acked)
     }
 
-    /// The replica of connection `id` has reached the tail.
+    /// Records that the replica of connection `id` has reached the tail.
     pub(crate) fn caught_up(&mut self, address: &str, id: u64) {
         if let Some(link) = self.link(address, id) {
             link.state = LinkState::Online;
         }
     }
 
-    /// Connection `id` was sent everything before `sent`.
+    /// Records that connection `id` was sent everything before `sent`.
     pub(crate) fn sent(&mut self, address: &str, id: u64, sent: Offset) {
         if let Some(link) = self.link(address, id) {
             link.sent = sent;
         }
     }
 
-    /// The replica said that it has everything before `acked`.
+    /// Records that the replica has acknowledged everything before `acked`.
     pub(crate) fn acked(&mut self, address: &str, id: u64, acked: Offset) {
         if let Some(link) = self.link(address, id) {
             link.acked = acked;
             if link.state == LinkState::Sync {
-                // It has loaded its base: what it held before is gone.
+                // The replica has loaded its base, so its old data is gone.
                 link.state = LinkState::CatchingUp;
                 self.differing.remove(address);
             }
         }
     }
 
-    /// The replica at `address` holds something else than the journal says: its link is to be closed, and it gets nothing but a base.
-    /// If it has no link here, whoever feeds it is to hear of it.
+    /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync. If it
+    /// has no link here, it is queued for a report to the replay that feeds it.
     pub(crate) fn differs(&mut self, address: &str) {
         let link = self.links.get(address);
         self.expelled.extend(link.map(|link| link.id));
@@ -184,32 +184,32 @@ impl Registry {
         }
     }
 
-    /// Replicas without a link here that hold something else than the journal says.
+    /// Returns the differing replicas that have no link here.
     pub(crate) fn elsewhere(&self) -> Vec<String> {
         self.elsewhere.iter().take(DIFFERING_TOLD_MAX).cloned().collect()
     }
 
-    /// The journal's leader was told of these.
+    /// Records that these replicas were reported to the journal's leader.
     pub(crate) fn told_elsewhere(&mut self, told: &[String]) {
         self.elsewhere.retain(|address| !told.contains(address));
     }
 
-    /// Whether the replica at `address` is to be given a base, whatever it says that it holds.
+    /// Whether the replica at `address` must get a base, whatever offset it claims.
     pub(crate) fn is_differing(&self, address: &str) -> bool {
         self.differing.contains(address)
     }
 
-    /// Whether connection `id` is to be closed.
+    /// Whether connection `id` must be closed.
     pub(crate) fn is_expelled(&self, id: u64) -> bool {
         self.expelled.contains(&id)
     }
 
-    /// Replicas that hold something else than the journal says.
+    /// Returns this replay's replicas that differ from the journal.
     pub(crate) fn differing(&self) -> Vec<String> {
         self.differing.iter().take(DIFFERING_TOLD_MAX).cloned().collect()
     }
 
-    /// Replicas that have loaded their base, the furthest one first.
+    /// Returns the replicas that have loaded their base, the most advanced first.
     pub(crate) fn followers(&self) -> Vec<Follower> {
         let mut loaded: Vec<_> = self
             .links
@@ -225,7 +225,7 @@ impl Registry {
         loaded.into_iter().map(follower).collect()
     }
 
-    /// Connection `id` is gone.
+    /// Records that connection `id` has closed.
     pub(crate) fn gone(&mut self, address: &str, id: u64) {
         if self.link(address, id).is_some() {
             self.links.remove(address);
@@ -233,8 +233,8 @@ impl Registry {
         self.expelled.remove(&id);
     }
 
-    /// What is told to the journal. A link that waits for its answer has no replid yet and is shown under the
-    /// one that others were answered with last; before there was any, it has nothing that could be told.
+    /// Returns the reports for the journal. A link that waits for its reply has no replid yet, so it is shown with the replid of the last
+    /// reply to any link. Before the first reply, it is omitted.
     pub(crate) fn reports(&self) -> Vec<ReplicaReport> {
         let report = |(address, link): (&String, &Link)| {
             Some(ReplicaReport {
@@ -249,27 +249,27 @@ impl Registry {
         self.links.iter().filter_map(report).collect()
     }
 
-    /// The journal could not be passed on to a link.
+    /// Records why the journal could not be sent to a link.
     pub(crate) fn troubled(&mut self, why: String) {
         self.trouble = Some(why);
     }
 
-    /// Why the journal could not be passed on when that last happened.
+    /// Returns the last reason why the journal could not be sent to a link.
     pub(crate) fn trouble(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
 
-    /// Full syncs of `address` so far.
+    /// Returns the number of full syncs of `address`.
     pub(crate) fn full_syncs(&self, address: &str) -> u64 {
         self.full_syncs.get(address).copied().unwrap_or(0)
     }
 
-    /// Full syncs so far, of all addresses.
+    /// Returns the number of full syncs of all addresses.
     pub(crate) fn all_full_syncs(&self) -> u64 {
         self.all_full_syncs
     }
 
-    /// Where the replid and the end of what was sent stand on the only link that follows, if there is one.
+    /// Returns the replid and the sent offset of the link that is being fed, if there is exactly one.
     pub(crate) fn only_link(&self) -> Option<(ReplId, Offset)> {
         let mut links = self.links.values().filter(|l| l.state != LinkState::Waiting);
         let link = links.next()?;
@@ -287,8 +287,7 @@ impl Registry {
             return;
         }
         if self.full_syncs.len() >= REPLICA_ADDRESSES_MAX {
-            // Forget an address without a link: a stranger that announces a new one each time must not be
-            // able to fill the memory.
+            // Forget an address that has no link. Otherwise a peer that keeps announcing new addresses could fill the memory.
             let idle = self
                 .full_syncs
                 .keys()

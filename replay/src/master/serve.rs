@@ -1,6 +1,6 @@
-//! The listener: replicas in, one task each.
+//! Accepts replicas and runs one task for each.
 //!
-//! Promises that no connection can end another one or the program, and that their number is bounded.
+//! No connection can end another connection or the program, and the number of connections is bounded.
 
 use super::budget::Budget;
 use super::link;
@@ -21,35 +21,34 @@ use redoubt_types::{Base, BootTime, Offset};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A part of the journal. An address is given its base before it may continue, whatever it says that it holds.
+/// A range of the journal to feed. Each address must get the base before it may continue, whatever offset it claims.
 pub(crate) struct Span {
-    /// Where it begins; `None`: with nothing, at the first byte.
+    /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
-    /// Where it ends.
+    /// The offset at which the range ends.
     pub(crate) end: Offset,
 }
 
-/// What all links of a replay share.
+/// The state that all links of a replay share.
 pub(crate) struct Shared {
-    /// The machine.
     pub(crate) env: Env,
-    /// The journal.
+    /// The journal's client.
     pub(crate) client: Client,
-    /// The journal's nodes: which of them answers is the client's choice.
+    /// The journal's nodes. The client chooses which node to ask.
     pub(crate) endpoints: Vec<String>,
-    /// What links are fed, and no more; `None` in a replay that goes on for ever.
+    /// The only range that links are fed. `None` in a replay that follows the journal for ever.
     pub(crate) span: Option<Span>,
     /// Identifies this machine and network namespace.
     pub(crate) network: String,
     /// Which ports are unsafe.
     pub(crate) exposures: Vec<Exposure>,
-    /// The password that replicas must show.
+    /// The password that replicas must send.
     pub(super) password: Option<PortPassword>,
     /// How compaction logs in to servers.
     pub(super) login: Option<Auth>,
     pub(super) budget: Budget,
     upstreams: watch::Sender<Option<(BootTime, Vec<Upstream>)>>,
-    /// Told whenever a replica was found to differ.
+    /// Notified whenever a replica is found to differ.
     pub(super) differing: watch::Sender<()>,
     registry: Mutex<Registry>,
     folds: Mutex<FoldTally>,
@@ -74,8 +73,8 @@ impl Shared {
         }
     }
 
-    /// For a server that is fed `span` and known to hold nothing. It may have been a replica of this
-    /// journal before it was emptied, and would then ask to continue from what it does not hold any more.
+    /// Creates the state for feeding `span` to a server that is known to be empty. The server may have been a replica of this journal
+    /// before it was emptied. It would then ask to continue from data that it no longer has.
     pub(crate) fn for_rebuild(env: Env, client: Client, span: Span, password: Option<String>) -> Self {
         Shared {
             span: Some(span),
@@ -83,7 +82,7 @@ impl Shared {
         }
     }
 
-    /// The cells' servers, as the leader named them lately.
+    /// Returns the cells' servers, if the leader has named them recently.
     pub(crate) fn upstreams(&self) -> Vec<Upstream> {
         match &*self.upstreams.borrow() {
             Some((at, upstreams)) if self.env.now().since(*at) <= UPSTREAMS_AGE_MAX => upstreams.clone(),
@@ -91,20 +90,20 @@ impl Shared {
         }
     }
 
-    /// The replica at `address` holds something else than the journal says (H17, H19): its link is closed at once, without which it
-    /// can't be promoted, and it is fed again only behind a base.
+    /// Records that the replica at `address` differs from the journal (H17, H19). Its link closes at once, which keeps it from being
+    /// promoted. It is fed again only after a full sync.
     pub(crate) fn differs(&self, address: &str) {
         self.registry().differs(address);
         self.differing.send_replace(());
     }
 
-    /// The replicas. Never held across an await.
+    /// Locks the registry of replicas. Never hold the guard across an await.
     pub(crate) fn registry(&self) -> MutexGuard<'_, Registry> {
-        // The registry is for people's eyes: after a panic it may lack a line, and is still worth showing.
+        // The registry mainly serves status reports. After a panic it may lack an entry, but is still useful.
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What came of this replay's folds. Never held across an await.
+    /// Locks the compaction counters. Never hold the guard across an await.
     pub(crate) fn folds(&self) -> MutexGuard<'_, FoldTally> {
         self.folds.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -120,10 +119,10 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Takes the address to listen on. No I/O with the journal yet.
+    /// Binds the listen addresses. Does not contact the journal yet.
     ///
     /// # Errors
-    /// [`Error`] when the address can't be had or no endpoint is configured.
+    /// When no endpoint or port is configured, an address can't be bound, or a password or TLS file can't be used.
     pub async fn bind(config: Config, env: Env) -> Result<Self, Error> {
         let exposures = exposures(&config);
         let Config {
@@ -199,12 +198,12 @@ impl Replay {
         })
     }
 
-    /// The address that replicas connect to, `ip:port`.
+    /// Returns the `ip:port` that replicas connect to.
     pub fn local_addr(&self) -> String {
         self.listener.local_addr()
     }
 
-    /// Serves replicas. Never ends by itself: dropping the future is the way to stop it, at any moment.
+    /// Serves replicas for ever. To stop, drop the future, which is safe at any moment.
     pub async fn serve(self) {
         let env = &self.shared.env;
         let _metrics = self.metrics;
@@ -242,8 +241,8 @@ fn start(shared: &Arc<Shared>, id: u64, conn: Box<dyn Conn>, peer: String) -> Ta
     shared.env.spawn(link::serve(shared.clone(), id, conn, peer))
 }
 
-/// Tells the journal's nodes how far the replicas are, every second, and hears which of them another replay found to differ. Best
-/// effort: the next fold finds those again.
+/// Reports the replicas' progress to the journal's nodes every second, and learns which replicas another replay found to differ. A lost
+/// report is harmless, because the next compaction finds those replicas again.
 async fn report(shared: Arc<Shared>, name: String) {
     let mut differing = shared.differing.subscribe();
     let warnings: Vec<String> = shared
@@ -252,7 +251,7 @@ async fn report(shared: Arc<Shared>, name: String) {
         .filter_map(|(_, text)| text.clone())
         .collect();
     loop {
-        // An alarm does not wait.
+        // Report a differing replica at once.
         let _woken = shared.env.timeout(REPORT_EVERY, differing.changed()).await;
         let (replicas, named) = {
             let registry = shared.registry();

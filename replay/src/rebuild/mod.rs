@@ -1,9 +1,9 @@
-//! Makes an empty server equal to the journal's tail, or to what it was at an earlier moment, and lets it go.
+//! Makes an empty server equal to the journal at its tail or at an earlier moment, and then detaches the server.
 //!
-//! Only through a replica link (H20): the server is told to replicate from a master that this module runs for
-//! it alone, which serves the journal up to that place (the quorum-confirmed tail of the start) and then rests; once the
-//! server stands there, it is told `REPLICAOF NO ONE`. Whatever goes wrong after the first REPLICAOF, it is
-//! told so too, and the error says whether that worked.
+//! It uses only a replica link (H20). The server replicates from a private master, which serves the journal up to the chosen offset and
+//! then idles. The tail here is the quorum-confirmed tail at the start of the rebuild. Once the server has reached the offset, it gets
+//! `REPLICAOF NO ONE`. It also gets that command after any failure that follows the first REPLICAOF, and the error says whether that
+//! worked.
 
 mod verdict;
 
@@ -21,29 +21,28 @@ use redoubt_types::{Offset, ReplId, WallTime};
 /// A rebuild that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RebuildReport {
-    /// What the server is equal to the journal up to.
+    /// The offset up to which the server equals the journal.
     pub at: Offset,
-    /// The newest time that a group before that was stamped with; `None` at the tail.
+    /// The latest capture time of any transaction before `at`; `None` at the tail.
     pub captured: Option<WallTime>,
-    /// The replid that it was fed under, and which ends at `at` for it.
+    /// The replid that the server was fed under. On the server, this replid ends at `at`.
     pub replid: ReplId,
-    /// Keys in all databases, counted after it was let go. Those whose time to live is over by now may be
-    /// gone already.
+    /// The number of keys in all databases after the server was detached. Keys whose time to live has passed may already be gone.
     pub keys: u64,
 }
 
 /// Why a rebuild failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// The server was left as it was: it is not one that may be rebuilt into.
+    /// The server is not a valid target. It is unchanged.
     #[error("{target} was left as it was: {why}")]
     Unfit {
         /// The server's `host:port`.
         target: String,
-        /// What speaks against it.
+        /// The reason.
         why: Unfit,
     },
-    /// The server was left as it was: it does not answer, or not as a redis-server does.
+    /// The server does not reply, or not like a redis-server. It is unchanged.
     #[error("{target} was left as it was: {why}")]
     Unreachable {
         /// The server's `host:port`.
@@ -51,33 +50,34 @@ pub enum RebuildError {
         /// What happened.
         why: String,
     },
-    /// The server was left as it was: there is no such moment, or the journal can't say.
+    /// The moment does not exist, or the journal is unavailable. The server is unchanged.
     #[error(transparent)]
     Moment(#[from] MomentError),
-    /// The server was left as it was: there is no address to serve it from.
+    /// No address can be bound to feed the server. It is unchanged.
     #[error(transparent)]
     Listen(#[from] Error),
-    /// It failed midway. The server is not equal to the journal and MUST not be used as if it were.
+    /// The rebuild failed midway. The server is not equal to the journal and MUST not be used as if it were.
     #[error("{target} is NOT equal to the journal: {why}; {left}")]
     Midway {
         /// The server's `host:port`.
         target: String,
         /// What happened.
         why: String,
-        /// How the server was left.
+        /// The state in which the server was left.
         left: String,
     },
 }
 
-/// Rebuilds the journal as of `moment` into the server at `into` (`host:port`), and reports its progress a few times a
-/// second. The server must be reachable without a password, 7.0 or later, a master without replicas, and hold
-/// no keys in any database and no functions (H22). It must be able to reach this machine at the address that
-/// this machine reaches it from. Its `masterauth` is replaced meanwhile.
+/// Rebuilds the journal as of `moment` into the server at `into` (`host:port`), and reports its progress a few times a second.
 ///
-/// Not cancel-safe: when the future is dropped midway, the server is left a replica of a master that is gone.
+/// The server must need no password, run version 7.0 or later, be a master without replicas, and hold no keys and no functions (H22). It
+/// must be able to connect back to the address from which this machine reaches it. Its `masterauth` is replaced during the rebuild.
+///
+/// Not cancel-safe: if the future is dropped midway, the server remains a replica of a master that is gone.
 ///
 /// # Errors
-/// [`RebuildError`]; all but `Midway` leave the server as it was.
+/// When the server is unfit or unreachable, the moment can't be resolved, or feeding fails. All errors except `Midway` leave the server
+/// unchanged.
 pub async fn rebuild(
     env: Env,
     client: Client,
@@ -91,7 +91,7 @@ pub async fn rebuild(
     };
     let mut target = Server::connect(&env, into).await.map_err(unreachable)?;
     look(&mut target, into).await?;
-    // Before anything is done to the server: a journal without a quorum is no reason to touch it.
+    // Resolve the moment first, so that the server stays untouched if the journal has no quorum.
     let place = resolve(&env, &client, moment).await?;
     let goal = place.here.at;
     let this_side = target.this_side().await.map_err(unreachable)?;
@@ -105,7 +105,7 @@ pub async fn rebuild(
     };
     let password = own_password.as_ref().map(|_| Feed::new_password(&env));
     let feed = Feed::listen(&env, client, &this_side, password.clone(), place.base, goal).await?;
-    // Again: the quorum may have been waited for, and whoever used the server meanwhile would lose by it.
+    // Check again. A client may have written to the server while we waited for the quorum, and would lose its data.
     look(&mut target, into).await?;
 
     let fed = async {
@@ -145,7 +145,7 @@ pub async fn rebuild(
     }
 }
 
-/// Looks whether the server may be rebuilt into.
+/// Checks that the server is a valid target.
 async fn look(target: &mut Server, into: &str) -> Result<(), RebuildError> {
     let state = target.state().await;
     let state = state.map_err(|e| RebuildError::Unreachable {

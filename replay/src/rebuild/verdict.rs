@@ -1,14 +1,14 @@
-//! What may be rebuilt, and when it is done: pure.
+//! Decides from a server's INFO whether it may be rebuilt, and whether the rebuild is complete. This module is pure.
 //!
-//! Decides from a server's own words. Promises that a server that holds anything is left alone, and that a promotion is believed only when the promoted server names that goal as the end of its old replid.
+//! A server that holds any data is left alone. A promotion counts only if the promoted server names the goal as the end of its old replid.
 
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
 use redoubt_types::{Offset, ReplId};
 
-/// Why a server is not rebuilt into.
+/// Why a server is not a valid target for a rebuild.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// It is too old: its effects would mean something else when replayed (H23).
+    /// It is too old, so replayed effects would have a different meaning on it (H23).
     #[error("it is version {}.{}.{}, and 7.0 is the oldest supported", .0.0, .0.1, .0.2)]
     TooOld((u32, u32, u32)),
     /// It is loading its data set.
@@ -25,15 +25,15 @@ pub enum Unfit {
     /// It is a replica.
     #[error("it is a replica of {0}: send it REPLICAOF NO ONE first, if nothing else feeds it")]
     IsReplica(String),
-    /// It feeds replicas, so it is part of something: a live master that happens to be empty, for instance.
+    /// It has replicas, so it is in use. It may be a live master that happens to be empty.
     #[error("{0} replicas are attached to it, so it is in use")]
     HasReplicas(u64),
 }
 
-/// Whether the server may be rebuilt into.
+/// Checks that the server is a valid target for a rebuild.
 ///
 /// # Errors
-/// [`Unfit`], the first reason that was found.
+/// When it is not. The error is the first reason found.
 pub(super) fn fit(
     server: &ServerInfo,
     replication: &ReplicationInfo,
@@ -63,7 +63,7 @@ pub(super) fn fit(
     Ok(())
 }
 
-/// Whether a server that was let go is a master whose old replid ends at exactly `goal`.
+/// Whether a detached server is a master whose old replid ends at exactly `goal`.
 pub(super) fn let_go(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool {
     replication.role == Role::Master
         && replication.replid2 == Some(replid)

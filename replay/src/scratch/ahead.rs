@@ -1,8 +1,8 @@
 //! Takes a scratch server beyond the journal's tail, to the offset of a master's RDB.
 //!
-//! A full journal commits nothing until it has a new base, and its master has always executed one more write by then. So no live
-//! server stands at a committed offset. The scratch server first saves the base at the tail. It then gets the master's uncommitted
-//! bytes and saves again. The second RDB is only compared with the master's (H19).
+//! A full journal commits nothing until it has a new base, and its master has always executed one more write by then. So no live server is
+//! at a committed offset. The scratch server first saves the base at the tail. It then gets the master's uncommitted bytes and saves again.
+//! The second RDB is only compared with the master's (H19).
 
 use super::content::{self, Content};
 use super::{RDB, Scratch, ScratchError};
@@ -18,15 +18,15 @@ use std::io;
 use std::ops::Range;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The base waits under this name while the server saves again.
+/// The temporary name of the base while the server saves again.
 const KEPT: &str = "base.rdb";
 
 impl Scratch {
-    /// Feeds `stream`, the bytes `range` of a master's stream, to the server, which stands at their start under `replid`. Returns the
-    /// server's content at their end. The RDB that the server had saved stays.
+    /// Feeds `stream`, the bytes `range` of a master's stream, to the server, which is at their start under `replid`. Returns the server's
+    /// content at their end. Keeps the RDB that the server saved earlier.
     ///
     /// # Errors
-    /// [`ScratchError`].
+    /// When the server can't be fed, or the second RDB can't be saved or read.
     pub(crate) async fn content_ahead(
         &mut self,
         stream: &[u8],

@@ -1,4 +1,4 @@
-//! What an RDB says, read as it comes, and whether two say the same.
+//! Summarizes an RDB while reading it, and compares two summaries.
 
 use crate::config::RDB_READ_BYTES;
 use redoubt_env::Env;
@@ -9,19 +9,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::oneshot;
 
-/// What is known of one RDB.
+/// The summary of one RDB.
 #[derive(Clone, Debug)]
 pub(crate) struct Content {
     pub(crate) summary: Summary,
     pub(crate) checksum: u64,
-    /// Names the keys in which it differs from another.
+    /// Identifies the keys in which this RDB differs from another.
     pub(crate) sketch: Sketch,
 }
 
-/// Keys that a message names at most.
+/// The most keys that a message names.
 const NAMED_MAX: usize = 3;
 
-/// Why a file is no RDB that can be a base.
+/// Why a file can't be used as a base.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ContentError {
     #[error("it can't be read: {0}")]
@@ -30,15 +30,15 @@ pub(crate) enum ContentError {
     Rdb(#[from] RdbError),
 }
 
-/// Reads all of the RDB at `path`, on a thread of its own.
+/// Reads the whole RDB at `path` on a separate thread.
 ///
 /// # Errors
-/// [`ContentError`].
+/// When the file can't be read or is not a valid RDB.
 pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<Content, ContentError> {
     let (done, content) = oneshot::channel();
     let inner = env.clone();
     env.spawn_thread("fold-read", move || {
-        // Nobody waits for it any more when the fold was given up.
+        // The receiver is gone if the compaction was cancelled.
         let _unwanted = done.send(read_now(&inner, &path));
     })?;
     content
@@ -68,7 +68,7 @@ fn read_now(env: &Env, path: &Path) -> Result<Content, ContentError> {
     })
 }
 
-/// What differs between what two servers hold at the same offset; `None` if nothing does that can be told.
+/// Describes how two servers' datasets at the same offset differ. Returns `None` if no difference can be detected.
 pub(crate) fn difference(scratch: &Content, live: &Content) -> Option<String> {
     let (ours, theirs) = (&scratch.summary, &live.summary);
     if (ours.meaning, ours.keys, ours.functions) == (theirs.meaning, theirs.keys, theirs.functions) {
@@ -105,7 +105,7 @@ pub(crate) fn difference(scratch: &Content, live: &Content) -> Option<String> {
     Some(found.join(", "))
 }
 
-/// What two servers that don't differ can't be said to hold alike, for the log.
+/// Returns a warning for the log if two matching datasets hold module data that could not be compared.
 pub(crate) fn uncertain(scratch: &Summary, live: &Summary) -> Option<String> {
     let (ours, theirs) = (&scratch.unread, &live.unread);
     if ours.digest == theirs.digest {
@@ -127,7 +127,7 @@ pub(crate) fn uncertain(scratch: &Summary, live: &Summary) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// What an RDB says that has these keys, each with what follows its name.
+    /// Returns the content of an RDB with these keys. Each value is its type byte followed by its encoded bytes.
     fn content(keys: &[(&str, &[u8])]) -> Content {
         let mut rdb = b"REDIS0012".to_vec();
         for (name, value) in keys {

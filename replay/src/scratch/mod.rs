@@ -1,7 +1,7 @@
-//! A scratch server: a stock server of our own that is fed the journal up to one offset, writes its RDB, and is thrown away.
+//! Runs a scratch server: a temporary stock server that is fed the journal up to one offset and then writes its RDB.
 //!
-//! It listens on a socket within its own directory only, which nobody but our user may enter. What a killed replay left, server and
-//! directory, is removed when the next one starts ([`clear_litter`]): a directory is somebody's as long as its lock is held.
+//! It listens only on a socket in its own directory, which only our user may enter. A directory is in use as long as its lock is held. If a
+//! replay is killed, the next replay removes its leftover server and directory ([`clear_litter`]).
 
 mod ahead;
 mod content;
@@ -31,20 +31,20 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tokio::process::{Child, Command};
 
-/// What its directory's name begins with.
+/// The prefix of a scratch directory's name.
 const PREFIX: &str = "redoubt-scratch-";
-/// Its RDB, within its directory.
+/// The server's RDB, in its directory.
 const RDB: &str = "dump.rdb";
-/// Its socket, within its directory.
+/// The server's socket, in its directory.
 const SOCKET: &str = "socket";
-/// What it says.
+/// The server's log, in its directory.
 const LOG: &str = "server.log";
-/// How often a directory that a server is just leaving is tried to be removed.
+/// The number of attempts to remove the directory of a server that is exiting.
 const REMOVALS_MAX: u32 = 50;
-/// Databases, where it is not known how many the master has: what fails to be selected fails without a word (H17).
+/// The number of databases if the master's number is unknown. It is high, because a failed SELECT in the stream is silent (H17).
 const DATABASES: u64 = 1024;
 
-/// Why there is no scratch server.
+/// Why a scratch server failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScratchError {
     #[error("its directory can't be made below {dir}: {source}")]
@@ -81,29 +81,29 @@ fn said(log: &str) -> String {
     }
 }
 
-/// What the server was that wrote `journal` last.
+/// Returns the version and capabilities of the server that last wrote `journal`.
 fn writer_of(journal: &Description) -> Option<Fitness> {
     Fitness::parse(&journal.writer.session.as_ref()?.server)
 }
 
-/// What a scratch server is, known without a journal.
+/// The version and modules of the scratch server's program.
 pub(crate) struct Program {
     identity: ServerInfo,
     modules: Vec<(String, u64)>,
 }
 
 impl Program {
-    /// Starts one for a moment and asks it.
+    /// Starts a scratch server briefly, to ask for its version and modules.
     ///
     /// # Errors
-    /// Why no base can be made with it.
+    /// When the program can't be used to make bases.
     pub(crate) async fn ask(env: &Env, config: &ScratchConfig) -> Result<Self, ScratchError> {
         let (mut scratch, modules) = Scratch::launch(env, config, DATABASES).await?;
         let identity = scratch.identity.take().ok_or(ServerError::Closed)?;
         Ok(Program { identity, modules })
     }
 
-    /// Why no base of `journal` can be made with it.
+    /// Returns the reason why this program can't make a base of `journal`, if there is one.
     pub(crate) fn unfit(&self, journal: &Description) -> Option<String> {
         let writer = writer_of(journal)?;
         let databases = writer.databases().unwrap_or_default();
@@ -113,22 +113,22 @@ impl Program {
     }
 }
 
-/// See the module's head. Dropping it kills the server and removes the directory.
+/// A running scratch server. Dropping it kills the server and removes the directory.
 pub(crate) struct Scratch {
     env: Env,
     child: Child,
     dir: PathBuf,
-    /// `None` before it answers.
+    /// `None` until the server accepts connections.
     server: Option<Server>,
     identity: Option<ServerInfo>,
     _lock: Box<dyn DirLock>,
 }
 
 impl Scratch {
-    /// Starts one that is empty and does with the stream of `journal` what its writer did (H17), and waits until it answers.
+    /// Starts an empty server and waits until it replies. Checks that it would execute the stream of `journal` as the master did (H17).
     ///
     /// # Errors
-    /// [`ScratchError`]; nothing is left behind then.
+    /// When the server can't start or is unfit for the journal. No files are left behind.
     pub(crate) async fn start(
         env: &Env,
         config: &ScratchConfig,
@@ -145,7 +145,7 @@ impl Scratch {
         Ok(scratch)
     }
 
-    /// Starts one that is empty, and waits until it answers; what it writes must be readable. Returns its modules, too.
+    /// Starts an empty server, waits until it replies, and checks that we can read its RDB format. Also returns its modules.
     async fn launch(
         env: &Env,
         config: &ScratchConfig,
@@ -184,19 +184,19 @@ impl Scratch {
         Ok((scratch, modules))
     }
 
-    /// The version to announce to whom its RDB will be compared with, if its kind announces one: what a Valkey writes depends on it
-    /// (H24).
+    /// Returns the version to announce to the live server, if this server is a Valkey. A Valkey chooses its RDB format by the announced
+    /// version (H24).
     pub(crate) fn announced(&self) -> Option<String> {
         let identity = self.identity.as_ref().filter(|i| i.flavor == Flavor::Valkey)?;
         let (major, minor, patch) = identity.version;
         Some(format!("{major}.{minor}.{patch}"))
     }
 
-    /// Feeds it `base` and what follows up to `goal`, has it write its RDB, ends it, and reads the RDB, which must be one of what
-    /// `here` says of the goal meanwhile.
+    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. `here` runs concurrently
+    /// and yields the position at the goal, which the RDB must match.
     ///
     /// # Errors
-    /// [`ScratchError`].
+    /// When feeding or saving fails, the server skipped a command, or the RDB does not match.
     pub(crate) async fn make(
         &mut self,
         client: &Client,
@@ -236,9 +236,9 @@ impl Scratch {
         let walked = async { here.await.map_err(ScratchError::from) };
         let (replid, here) = tokio::try_join!(fed, walked)?;
         progress("the scratch server writes its RDB".to_owned());
-        // Still a replica: a master without replicas leaves out which database the stream has selected (H19).
+        // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
         server.save(SCRATCH_SAVE_DEADLINE).await?;
-        // What failed on it before it was saved is missing from what it saved.
+        // The RDB lacks the effects of any command that failed before the save.
         let (after, _) = server.identity().await?;
         if let Some(skipped) = after.unexpected_error_replies.filter(|n| *n > 0) {
             return Err(ScratchError::Skipped(skipped));
@@ -253,7 +253,7 @@ impl Scratch {
         here: &Standpoint,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Content, ScratchError> {
-        // It has ended by itself, or does so now: there is nothing to be done about an error.
+        // An error means that the server has already exited or is exiting, so ignore it.
         let _gone = self.child.kill().await;
         progress("reading the RDB".to_owned());
         let content = content::read(&self.env, self.rdb()).await?;
@@ -264,7 +264,7 @@ impl Scratch {
     async fn answers(&mut self, config: &ScratchConfig) -> Result<Server, ScratchError> {
         let env = self.env.clone();
         let until = env.now().plus(SCRATCH_START_DEADLINE);
-        // Not by the directory's own name: that of a socket has 107 bytes at most.
+        // Use the path through /proc, because a socket's path is limited to 107 bytes.
         let pid = self.child.id().unwrap_or_default();
         let address = format!("{UNIX}/proc/{pid}/cwd/{SOCKET}");
         loop {
@@ -281,7 +281,7 @@ impl Scratch {
         }
     }
 
-    /// Where it has written its RDB.
+    /// Returns the path of the server's RDB.
     pub(crate) fn rdb(&self) -> PathBuf {
         self.dir.join(RDB)
     }
@@ -289,14 +289,14 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // The file system takes back what a server that is being killed has open.
+        // There is no need to wait: the file system frees the server's open files when it exits.
         let _gone = self.child.start_kill();
         remove(&self.dir);
     }
 }
 
-/// Whether the RDB is one of `here`: RDB's own checksum holds (its reader saw to it), it names the offset and the history that the
-/// scratch server was fed, and the database that the stream has selected there (H19).
+/// Checks that the RDB matches `here`. It must have a checksum, which the reader has verified. It must name the offset and replid that the
+/// server was fed, and the database that the stream has selected there (H19).
 fn check(rdb: &Summary, replid: ReplId, here: &Standpoint) -> Result<(), ScratchError> {
     let wrong = |what: String| Err(ScratchError::Rdb(what));
     if !rdb.checksummed {
@@ -309,7 +309,7 @@ fn check(rdb: &Summary, replid: ReplId, here: &Standpoint) -> Result<(), Scratch
             here.at
         ));
     }
-    // -1 and none at all mean that nothing is selected, which is so before the stream's first SELECT.
+    // Both -1 and a missing field mean that no database is selected, as before the stream's first SELECT.
     if rdb.stream_db.unwrap_or_default() != here.db {
         let (db, want) = (rdb.stream_db, here.db.get());
         return wrong(format!(
@@ -333,7 +333,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
             "--databases",
             &databases.to_string(),
         ])
-        // Nothing of its own accord: it is saved once, at its offset.
+        // No automatic saves. The server is saved explicitly at its offset.
         .args([
             "--save",
             "",
@@ -345,7 +345,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
             "yes",
         ])
         .args(["--maxmemory", "0", "--replica-read-only", "yes"])
-        // A base goes into it as it comes, not to the disk first.
+        // Load the base directly from the socket, without writing it to disk first.
         .args([
             "--repl-diskless-load",
             "on-empty-db",
@@ -363,7 +363,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
     command
 }
 
-/// A path as a process understands it that runs in another directory. A bare name stays what it is: it is looked for on the PATH.
+/// Makes a path valid for a process in another directory. A bare name stays unchanged, because it is looked up on the PATH.
 fn from_here(path: &Path) -> PathBuf {
     if path.components().count() > 1 {
         std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
@@ -372,7 +372,7 @@ fn from_here(path: &Path) -> PathBuf {
     }
 }
 
-/// A new directory of our own below `dir`, locked.
+/// Creates and locks a new private directory below `dir`.
 fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
     let files = env.files();
     let dir = dir.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
@@ -385,7 +385,7 @@ fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
     Ok((dir, lock?))
 }
 
-/// Removes a directory with all that is in it. A server that was just killed may still be making a file.
+/// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
 fn remove(dir: &Path) {
     for _ in 0..REMOVALS_MAX {
         match std::fs::remove_dir_all(dir) {
@@ -397,7 +397,7 @@ fn remove(dir: &Path) {
     }
 }
 
-/// Ends the scratch servers below `dir` whose replay is gone, and removes their directories.
+/// Kills the scratch servers below `dir` whose replay is gone, and removes their directories.
 pub(crate) fn clear_litter(env: &Env, dir: &Path) {
     let names = env.files().list(dir).unwrap_or_default();
     for name in names.iter().filter(|n| n.starts_with(PREFIX)) {
@@ -407,7 +407,7 @@ pub(crate) fn clear_litter(env: &Env, dir: &Path) {
                 for pid in working_in(env.files().as_ref(), &dir) {
                     tracing::info!(pid, "ending a scratch server whose replay is gone");
                     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-                        // It may have ended just now.
+                        // The process may have just exited.
                         let _gone = kill_process(pid, Signal::KILL);
                     }
                 }
@@ -419,7 +419,7 @@ pub(crate) fn clear_litter(env: &Env, dir: &Path) {
     }
 }
 
-/// Processes whose working directory is `dir`.
+/// Returns the processes whose working directory is `dir`.
 fn working_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
     let Ok(dir) = std::fs::canonicalize(dir) else {
         return Vec::new();
@@ -430,7 +430,7 @@ fn working_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
         .collect()
 }
 
-/// What its log ends with.
+/// Returns the last line of the server's log.
 fn last_line(env: &Env, log: &Path) -> String {
     const LOG_BYTES_MAX: usize = 1024 * 1024;
     let log = redoubt_env::files::read_small(env.files().as_ref(), log, LOG_BYTES_MAX).unwrap_or_default();
@@ -438,10 +438,10 @@ fn last_line(env: &Env, log: &Path) -> String {
     log.lines().last().unwrap_or_default().trim().to_owned()
 }
 
-/// Whether `program` is there and says that it is a server: what `--version` prints.
+/// Returns the output of `program --version`.
 ///
 /// # Errors
-/// Why it is not.
+/// When the program can't be started or is not a server.
 pub(crate) async fn version_of(program: &Path) -> Result<String, String> {
     let asked = Command::new(program)
         .arg("--version")

@@ -1,4 +1,4 @@
-//! One transaction, applied, and what follows from its outcome.
+//! Applies one transaction to the target and handles its outcome.
 
 use super::batch::{Batch, Outcome};
 use super::follow::{Follower, Over};
@@ -10,8 +10,8 @@ use redoubt_env::planted;
 use redoubt_types::Db;
 
 impl Follower {
-    /// Has `batch` executed on a target that stands at `before`, and stands at `after` then. The connection has to be in a transaction,
-    /// and is in the next one behind that.
+    /// Executes `batch`, which moves the target from `before` to `after`. The connection must be in a transaction, and is in the next
+    /// transaction afterwards.
     pub(super) async fn commit(
         &mut self,
         target: &mut Target,
@@ -40,7 +40,7 @@ impl Follower {
         let applied = target.apply(&batch, &self.config.position_key, &value).await;
         match applied.map_err(|e| self.over(e))? {
             Outcome::Applied => {}
-            // Whose it is now is seen on the next connection.
+            // The next connection finds out which replay owns the target now.
             Outcome::Moved => return Err(Over::Again("the position was written meanwhile".to_owned())),
             Outcome::Later(why) => {
                 self.unknown = None;
@@ -63,7 +63,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Makes sure that the target has the databases that `batch` selects, over another connection: this one is in a transaction.
+    /// Checks that the target has the databases that `batch` selects. It uses another connection, because the main one is in a transaction.
     async fn check_databases(&mut self, batch: &Batch) -> Result<(), Over> {
         let unknown: Vec<Db> = batch.selected().difference(&self.selectable).copied().collect();
         if unknown.is_empty() {
@@ -79,8 +79,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes down that the target is not equal to the journal at `place`, so that no later run goes on with it. If that fails, the log
-    /// has it alone.
+    /// Records on the target that it differs from the journal at `place`, so that no later run continues with it. If that fails, only the
+    /// log has the information.
     async fn mark_broken(&self, place: &Place) {
         let mut broken = self.own.clone();
         broken.stage = Stage::Broken;

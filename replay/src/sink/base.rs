@@ -1,12 +1,14 @@
-//! What a base means for the target.
+//! Turns a base into commands for the target.
 //!
-//! Decides which commands give an empty server what an RDB holds. Each value goes as it stands in the file, by `RESTORE`; only hashes
-//! whose fields expire are taken apart, since a serialized one has their times inside, which must be deferred as all others are
-//! (`expiry`). What is left out of the stream is left out of the base.
+//! The commands give an empty server the contents of an RDB. Each value is sent unchanged with `RESTORE`. Only hashes with expiring fields
+//! are split up, because their serialized form contains expiry times, and all expiry times must be deferred (`expiry`). The filter applies
+//! to the base as it does to the stream.
 //!
-//! The effects are counted, and their bytes have a chain of their own: count and chain say what a target holds that was given a part.
-//! Whoever goes on makes the same effects again and compares: what was damaged on its way, or made otherwise by another version of this
-//! program, is not built on. Pure.
+//! The effects are counted, and their bytes have their own chain. Count and chain identify what a partly loaded target holds. A replay that
+//! resumes the load generates the same effects again and compares them. So it never builds on effects that were damaged in transit, or that
+//! another version of this program generated differently.
+//!
+//! This module is pure.
 
 use super::expiry::deferred;
 use super::position::{Loading, Place};
@@ -15,15 +17,15 @@ use redoubt_rdb::{Item, KeyItem, RdbError, RdbReader};
 use redoubt_types::{Base, Db, Offset};
 use std::collections::VecDeque;
 
-/// Fields of a hash that are given by one command at most.
+/// The most hash fields in one command.
 const FIELDS_AT_ONCE: usize = 500;
-/// Bytes of fields that are collected for one command, until another field would be one too many.
+/// A command takes no more fields once their total size has reached this.
 const FIELD_BYTES_AT_ONCE: usize = 256 * 1024;
 
-/// Why a base can't be given to the target.
+/// Why a base can't be loaded into the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BaseError {
-    /// It is no RDB, or a damaged one.
+    /// The base is not an RDB, or is damaged.
     #[error("the journal's base at {at} can't be read: {error}")]
     Rdb {
         /// Its offset.
@@ -31,31 +33,31 @@ pub enum BaseError {
         /// What is wrong with it.
         error: RdbError,
     },
-    /// It is whole, and says something else than its manifest.
+    /// The RDB is valid, but its digest differs from the manifest.
     #[error("the journal's base at {0} does not hold what it was made of")]
     OtherContent(Offset),
-    /// A module keeps data beside all keys.
+    /// The base has module data that belongs to no key.
     #[error(
         "the journal's base at {0} has data of a module that belongs to no key: no command gives it to a server"
     )]
     ModuleData(Offset),
-    /// Something in it can't be given.
+    /// An item of the base can't be turned into commands.
     #[error(transparent)]
     Translate(#[from] TranslateError),
 }
 
-/// A base as effects, in order.
+/// Turns a base into a sequence of effects.
 pub(super) struct BaseEffects {
     translator: Translator,
     base: Base,
     rdb: RdbReader,
     ready: VecDeque<Effect>,
-    /// What the target holds of it.
+    /// The part of the base that the target holds.
     given: Loading,
 }
 
 impl BaseEffects {
-    /// Of `base`, before its first byte.
+    /// Starts at the first byte of `base`.
     pub(super) fn new(translator: Translator, base: &Base) -> Self {
         BaseEffects {
             translator,
@@ -66,10 +68,10 @@ impl BaseEffects {
         }
     }
 
-    /// Takes the next bytes of the RDB.
+    /// Parses the next bytes of the RDB.
     ///
     /// # Errors
-    /// [`BaseError`], which is final.
+    /// When the RDB is invalid, or an item can't be turned into commands. The error is final.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), BaseError> {
         let at = self.base.at();
         let (translator, ready) = (&self.translator, &mut self.ready);
@@ -83,12 +85,12 @@ impl BaseEffects {
         made
     }
 
-    /// The next effect.
+    /// Returns the next effect without removing it.
     pub(super) fn next(&self) -> Option<&Effect> {
         self.ready.front()
     }
 
-    /// Has done with the next effect, which the target holds or is about to.
+    /// Removes and counts the next effect. The target has it, or is about to get it.
     pub(super) fn pop(&mut self) {
         if let Some(effect) = self.ready.pop_front() {
             self.given.effects += 1;
@@ -96,15 +98,15 @@ impl BaseEffects {
         }
     }
 
-    /// What a target holds that was given all effects so far.
+    /// Returns the count and chain of the effects removed so far.
     pub(super) fn given(&self) -> Loading {
         self.given
     }
 
-    /// All bytes have come: where the target stands with all effects.
+    /// Checks the base after its last byte. Returns the target's position once it has all effects.
     ///
     /// # Errors
-    /// [`BaseError`]: what came was not the base.
+    /// When the RDB is incomplete or does not match the manifest.
     pub(super) fn end(self) -> Result<Place, BaseError> {
         let at = self.base.at();
         let summary = self.rdb.finish().map_err(|error| BaseError::Rdb { at, error })?;
@@ -116,7 +118,7 @@ impl BaseEffects {
 }
 
 impl Translator {
-    /// Adds the commands that give `item` of the base at `at` to a server that lacks it.
+    /// Adds the commands that create `item` of the base at `at` on a server that lacks it.
     fn item(&self, item: &Item<'_>, at: Offset, out: &mut VecDeque<Effect>) -> Result<(), BaseError> {
         match item {
             Item::ModuleAux => return Err(BaseError::ModuleData(at)),
@@ -150,7 +152,7 @@ impl Translator {
         Ok(())
     }
 
-    /// The effect `args`, with its times deferred.
+    /// Returns the effect for `args`, with its expiry times deferred.
     fn timed(&self, args: &[&[u8]], db: Db, at: Offset) -> Result<Effect, TranslateError> {
         let changed = deferred(args).map_err(|e| TranslateError::expiry(args[0], at, e))?;
         Ok(match changed {
@@ -159,7 +161,7 @@ impl Translator {
         })
     }
 
-    /// A hash field by field.
+    /// Adds the commands that create a hash field by field.
     pub(super) fn hash(
         &self,
         key: &KeyItem<'_>,
@@ -194,13 +196,13 @@ impl Translator {
     }
 }
 
-/// Some fields of a hash.
+/// The hash fields for one command.
 #[derive(Default)]
 struct Fields {
-    /// Names and values.
+    /// Alternating names and values.
     pairs: Vec<Vec<u8>>,
     bytes: usize,
-    /// Who of them expires when, milliseconds since 1970.
+    /// The expiring fields, with their expiry times in milliseconds since 1970.
     times: Vec<(Vec<u8>, i64)>,
 }
 
@@ -259,7 +261,7 @@ mod tests {
         BaseEffects::new(translator, base)
     }
 
-    /// All commands, read in pieces of `cut` bytes, and what a target holds that was given them.
+    /// Reads the RDB in pieces of `cut` bytes. Returns all commands, with their count and chain.
     fn all(filter: Filter, cut: usize) -> (Vec<String>, Loading) {
         let (mut found, mut effects) = (Vec::new(), effects(filter, &base()));
         for piece in RDB.chunks(cut) {

@@ -2,7 +2,7 @@ use super::*;
 
 const SERVER: &str = "127.0.0.1:7201";
 
-/// The server of the cell on `host`.
+/// Returns the server of the cell on `host`.
 fn upstream(host: &str, address: &str, is_master: bool) -> Upstream {
     Upstream {
         address: address.to_owned(),
@@ -26,7 +26,7 @@ fn servers<'a>(network: &'a str, own: &[(&str, bool)], upstreams: &[Upstream]) -
     }
 }
 
-/// Each candidate, with `+` if it gets the password.
+/// Lists the candidates, each with `+` if it gets the password.
 fn order(servers: &Servers<'_>, others: &[&str]) -> Vec<String> {
     let others: Vec<_> = others.iter().map(|&other| other.to_owned()).collect();
     let shown = |c: Candidate| format!("{c}{}", if c.is_trusted { "+" } else { "" });

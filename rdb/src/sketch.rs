@@ -1,14 +1,14 @@
-//! Names the keys in which two datasets differ, without holding either.
+//! Finds the keys in which two datasets differ, without storing either.
 //!
-//! A sketch has a fixed size, whatever the dataset's. Each key falls into one of its buckets and adds to the sums there: its digest d, and
-//! d times each word of its name. Where two sketches are of datasets that differ in one key of a bucket, from d to e, the difference of the
-//! first sums is d - e, that of the others (d - e) times a word; so the words come out by a division, modulo 2^128.
+//! A sketch has a fixed size. Each key falls into one bucket, and adds to that bucket's sums: its digest d, and d times each word of its
+//! name. Suppose that two datasets differ in only one key of a bucket, whose digest is d in the first and e in the second. The digest sums
+//! then differ by d - e, and each word sum by (d - e) times the word. A division modulo 2^128 recovers the words.
 //!
-//! Worked example: both have `a`, and `b` is 5 in one and 7 in the other. All that `a` added is gone from the differences; they are 5 - 7 and
-//! (5 - 7) · "b", of which the quotient is "b".
+//! Example: both datasets have the same `a`, and `b` is 5 in one and 7 in the other. `a` cancels out. The differences are 5 - 7 and (5 - 7)
+//! · "b", and their quotient is "b".
 //!
-//! Where several keys of one bucket differ, nothing that makes sense comes out, and none of them is named. So a few are found for certain,
-//! and some of very many.
+//! If several keys of one bucket differ, the result is invalid and none of them is named. So the sketch usually names all keys when a few
+//! differ, and some keys when many do.
 
 use crate::KeySeen;
 use crate::digest::{Digest, Sip};
@@ -17,7 +17,7 @@ use redoubt_types::Db;
 use std::fmt;
 
 const BUCKETS: usize = 1024;
-/// Database and length; as many words of the name as are shown.
+/// One word for the database and the name's length, and the words of the name that are shown.
 const WORDS: usize = 1 + 8;
 const NAME_BYTES_MAX: usize = (WORDS - 1) * 8;
 
@@ -28,7 +28,7 @@ struct Bucket {
     words: [u128; WORDS],
 }
 
-/// See the module's head.
+/// A fixed-size summary of a dataset. Comparing two sketches names the keys that differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sketch(Vec<Bucket>);
 
@@ -41,16 +41,16 @@ impl Default for Sketch {
 /// A key in which two datasets differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Differing {
-    /// Which.
+    /// The key.
     pub key: KeyName,
-    /// How.
+    /// The kind of difference.
     pub how: Difference,
 }
 
 /// How two datasets differ in a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// Both have it, with another value, type or time to live.
+    /// Both have it, with a different value, type or time to live.
     Value,
     /// Only the first has it.
     Missing,
@@ -81,7 +81,7 @@ fn words(db: Db, name: &[u8]) -> [u64; WORDS] {
     words
 }
 
-/// Where a key falls, by the words that can be had back.
+/// Returns a key's bucket. It depends only on the words that can be recovered.
 fn bucket(words: &[u64; WORDS]) -> usize {
     let mut sip = Sip::new(b'B');
     words.iter().for_each(|word| sip.number(*word));
@@ -90,7 +90,7 @@ fn bucket(words: &[u64; WORDS]) -> usize {
 }
 
 impl Sketch {
-    /// Adds a key that goes by.
+    /// Adds a key.
     pub fn add(&mut self, seen: &KeySeen<'_>) {
         self.add_key(seen.db, seen.key, seen.meaning);
     }
@@ -106,7 +106,7 @@ impl Sketch {
         }
     }
 
-    /// Keys in which `other` differs, `most` of them at most, and how many buckets have such.
+    /// Returns up to `most` keys in which `other` differs, and the number of buckets that differ.
     pub fn differing(&self, other: &Sketch, most: usize) -> (Vec<Differing>, usize) {
         let pairs = || self.0.iter().zip(&other.0).enumerate();
         let found = pairs().filter_map(|(at, (own, their))| lone(at, own, their));
@@ -115,7 +115,7 @@ impl Sketch {
     }
 }
 
-/// The key in which two buckets differ, if it is one.
+/// Returns the key in which two buckets differ, if they differ in exactly one.
 fn lone(at: usize, own: &Bucket, their: &Bucket) -> Option<Differing> {
     let how = match their.keys.wrapping_sub(own.keys).cast_signed() {
         0 => Difference::Value,
@@ -127,7 +127,7 @@ fn lone(at: usize, own: &Bucket, their: &Bucket) -> Option<Differing> {
     if digests == 0 {
         return None;
     }
-    // Only an odd number has an inverse; the twos that are in both leave that many bits of a quotient unknown.
+    // Only an odd number has an inverse. Each factor of two that is divided out leaves one bit of the quotient unknown.
     let twos = digests.trailing_zeros();
     let inverse = inverse(digests >> twos);
     let mut words = [0; WORDS];
@@ -151,7 +151,7 @@ fn lone(at: usize, own: &Bucket, their: &Bucket) -> Option<Differing> {
     })
 }
 
-/// The inverse of an odd number modulo 2^128: each step doubles the bits that are right, of which three are at first.
+/// Returns the inverse of an odd number modulo 2^128. The first guess has three correct bits, and each step doubles them.
 fn inverse(odd: u128) -> u128 {
     (0..6).fold(odd, |x, _| {
         x.wrapping_mul(2_u128.wrapping_sub(odd.wrapping_mul(x)))
@@ -186,7 +186,7 @@ mod tests {
             let whole = sketch(&keys);
             let (key, value) = pick.get(&keys.clone().into_iter().collect::<Vec<_>>()).clone();
             let name = KeyName::new(Db::new(key.0), &key.1);
-            // A digest of which the last 64 bits are all zero is one that nobody ever sees.
+            // In practice, no digest ends in 64 zero bits.
             prop_assume!(value as u64 != 0 && value.wrapping_sub(other) as u64 != 0);
             keys.insert(key.clone(), other);
             let how = |a: &Sketch, b: &Sketch| {

@@ -1,11 +1,11 @@
-//! What is known of an RDB that was read to its end.
+//! The results of reading an RDB to its end.
 
 use crate::{Digest, KeyName};
 use redoubt_types::{Db, Offset, ReplId};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Whose numbering of versions a file follows.
+/// The product whose version numbers a file uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Magic {
     /// `REDIS` and four digits: Redis, and Valkey up to 8.
@@ -23,7 +23,7 @@ impl fmt::Display for Magic {
     }
 }
 
-/// What a key holds.
+/// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A string.
@@ -45,7 +45,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Goes into digests, so never changes.
+    /// Returns the code that is hashed into digests. The codes must never change.
     pub(crate) fn code(self) -> u8 {
         match self {
             Kind::String => 1,
@@ -60,73 +60,73 @@ impl Kind {
     }
 }
 
-/// One key, when it has gone by.
+/// A key that the reader has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySeen<'a> {
     /// Its database.
     pub db: Db,
     /// Its name.
     pub key: &'a [u8],
-    /// What it holds.
+    /// The type of its value.
     pub kind: Kind,
-    /// When it expires, milliseconds since 1970.
+    /// Its expiry time in milliseconds since 1970.
     pub expires_at_ms: Option<i64>,
-    /// Of database, name, kind, value and expiry. The dataset's digest is the sum of these and of the
-    /// functions' and modules' own data.
+    /// The digest of its database, name, kind, value and expiry. The dataset's digest is the sum of these, and of the digests of functions
+    /// and modules' own data.
     pub digest: Digest,
-    /// The same of what it means: servers that hold the same say the same. Nothing of the value is in it where that can't be read
+    /// The digest of its logical content, which is equal on servers with equal data. It omits a value that can't be interpreted
     /// ([`is_read`](Self::is_read)).
     pub meaning: Digest,
-    /// Whether it is known what the value means.
+    /// Whether the value could be interpreted.
     pub is_read: bool,
 }
 
-/// What an RDB has whose meaning can't be read: values of modules, what these keep beside them, and values that contradict themselves.
+/// The parts of an RDB that can't be interpreted: module values, other module data, and inconsistent values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unread {
-    /// Keys that have such.
+    /// The number of keys with such a part.
     pub keys: u64,
-    /// The first of them.
+    /// The first of those keys.
     pub first: Option<KeyName>,
-    /// Of all of it as it is written: if it is another one, the meaning may still be the same.
+    /// The digest of those parts as they are written. It can differ although their logical content is equal.
     pub digest: Digest,
 }
 
-/// What is known of an RDB that was read to its end.
+/// The result of reading an RDB to its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Whose numbering [`version`](Self::version) follows.
+    /// The product whose numbering [`version`](Self::version) uses.
     pub magic: Magic,
-    /// The format's version: 11 of `REDIS0011`, 80 of `VALKEY080`.
+    /// The format's version: 11 for `REDIS0011`, 80 for `VALKEY080`.
     pub version: u32,
-    /// Who wrote it, such as `redis 7.4.1` or `valkey 9.1.2`.
+    /// The server that wrote it, such as `redis 7.4.1` or `valkey 9.1.2`.
     pub server: Option<String>,
-    /// The database that the replication stream had selected where the RDB was made. Only a replica and a
-    /// master with replicas write it; without it the next write of the stream would land in database 0 (H19).
+    /// The database that the replication stream had selected when the RDB was made. Only a replica, or a master with replicas, writes it.
+    /// Without it, the stream's next write would go to database 0 (H19).
     pub stream_db: Option<Db>,
-    /// The history that the RDB is a state of.
+    /// The replid of the history that the RDB belongs to.
     pub repl_id: Option<ReplId>,
-    /// The offset at which it is that.
+    /// The RDB's offset in that history.
     pub repl_offset: Option<Offset>,
-    /// When it was made by its server's clock, seconds since 1970.
+    /// Its creation time by its server's clock, in seconds since 1970.
     pub created_s: Option<i64>,
-    /// Keys, in all databases.
+    /// The number of keys in all databases.
     pub keys: u64,
-    /// Keys that have an expiry.
+    /// The number of keys with an expiry.
     pub expires: u64,
-    /// Keys in each database that has any.
+    /// The number of keys in each non-empty database.
     pub keys_by_db: BTreeMap<Db, u64>,
-    /// Function libraries.
+    /// The number of function libraries.
     pub functions: u64,
-    /// Of everything as it is written, but for encodings and order: what an RDB is known by that is kept (`redoubt_types::Base`). Two
-    /// servers that hold the same may have another one, so they are compared by [`meaning`](Self::meaning).
+    /// The digest of everything as it is written, except for encodings and order. It identifies a stored RDB (`redoubt_types::Base`). It
+    /// can differ between servers with equal data, so compare servers by [`meaning`](Self::meaning).
     pub digest: Digest,
-    /// Of everything that counts, in any order: the same for all servers that hold the same.
+    /// The digest of the logical content, in any order. It is equal on all servers with equal data.
     pub meaning: Digest,
-    /// What is not in the meaning.
+    /// The parts that `meaning` does not cover.
     pub unread: Unread,
-    /// Whether the file has a CRC-64, which then is right. A server with `rdbchecksum no` writes none.
+    /// Whether the file has a CRC-64, which was then verified. A server with `rdbchecksum no` writes none.
     pub checksummed: bool,
-    /// Its length.
+    /// The file's length.
     pub bytes: u64,
 }

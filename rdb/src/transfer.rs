@@ -1,4 +1,4 @@
-//! An RDB on its way from a master to a replica: a line that says how its end is known, then the RDB. Pure.
+//! Parses an RDB that a master sends to a replica: a header line that says how its end is marked, and then the RDB. This module is pure.
 
 use crate::{KeySeen, RdbError, RdbReader, Summary};
 use redoubt_types::BaseChecksum;
@@ -6,65 +6,64 @@ use std::ops::Range;
 
 /// A header is `$EOF:` and a mark, or `$` and a length.
 const HEADER_BYTES_MAX: usize = 64;
-/// Bytes of the mark behind an RDB whose length is not known ahead.
+/// The length of the mark that follows an RDB of unknown length.
 const MARK_BYTES: usize = 40;
 
-/// Why what comes is no RDB.
+/// The reason that the input is not a valid RDB transfer.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    /// The header is another thing.
+    /// The header does not announce an RDB.
     #[error("it sends no RDB but {0:?}")]
     NoRdb(String),
-    /// The RDB is damaged, or of an unknown format.
+    /// The RDB is damaged, or has an unknown format.
     #[error("its RDB can't be read: {0}")]
     Rdb(#[from] RdbError),
 }
 
-/// Follows one transfer.
+/// The parser of one transfer.
 #[derive(Default)]
 pub struct Transfer {
     header: Vec<u8>,
     begun: bool,
-    /// Bytes of the RDB, where the header says.
+    /// The RDB's length, if the header gives it.
     length: Option<u64>,
     reader: RdbReader,
     checksum: BaseChecksum,
     read: u64,
 }
 
-/// What was taken of the input.
+/// The part of the input that one call consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
-    /// Bytes to remove from its front.
+    /// The number of bytes to remove from the front of the input.
     pub used: usize,
-    /// Which of them are the RDB's.
+    /// The range of those bytes that belongs to the RDB.
     pub rdb: Range<usize>,
 }
 
 impl Transfer {
-    /// Whether the header has come: what follows is the RDB.
+    /// Whether the header has arrived, so that the RDB follows.
     pub fn has_begun(&self) -> bool {
         self.begun
     }
 
-    /// Whether all of the RDB has come.
+    /// Whether the whole RDB has arrived.
     pub fn is_whole(&self) -> bool {
         self.begun && (self.reader.is_finished() || self.length.is_some_and(|length| self.read >= length))
     }
 
-    /// Takes what it can use off the front of `input`; newlines ahead of the header only keep the connection alive. What comes behind the
-    /// RDB is left.
+    /// Consumes the front of `input`, up to the end of the RDB. It skips newlines before the header, which only keep the connection alive.
     ///
     /// # Errors
-    /// [`TransferError`].
+    /// When the header or the RDB is invalid ([`TransferError`]).
     pub fn feed(&mut self, input: &[u8]) -> Result<Taken, TransferError> {
         self.feed_with(input, |_| {})
     }
 
-    /// The same, and shows each key that has gone by.
+    /// Consumes the front of `input` as `feed` does, and calls `seen` for each key.
     ///
     /// # Errors
-    /// [`TransferError`].
+    /// When the header or the RDB is invalid ([`TransferError`]).
     pub fn feed_with(
         &mut self,
         input: &[u8],
@@ -92,7 +91,7 @@ impl Transfer {
                 rdb: used..used,
             });
         }
-        // Of the mark and the stream behind an RDB nothing is for the reader: it says how much it took.
+        // The mark and the stream follow the RDB. The reader stops before them, and returns how much it consumed.
         let left = self.length.map_or(u64::MAX, |length| length - self.read);
         let most = usize::try_from(left)
             .unwrap_or(usize::MAX)
@@ -103,10 +102,10 @@ impl Transfer {
         Ok(Taken { used: rdb.end, rdb })
     }
 
-    /// What the RDB says, and the checksum of its bytes.
+    /// Returns the RDB's summary and the checksum of its bytes.
     ///
     /// # Errors
-    /// When it is cut short or its own checksum is wrong.
+    /// When the RDB is truncated, or its own checksum is wrong.
     pub fn finish(self) -> Result<(Summary, u64), TransferError> {
         Ok((self.reader.finish()?, self.checksum.get()))
     }
@@ -134,7 +133,7 @@ mod tests {
     /// Version 9, no keys, no checksum.
     const EMPTY: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 
-    /// What is taken when `bytes` come `step` at a time, and what is left of them.
+    /// Feeds `bytes` in pieces of `step`. Returns the RDB and the number of bytes left over.
     fn transfer(bytes: &[u8], step: usize) -> Result<(Vec<u8>, usize), TransferError> {
         let (mut transfer, mut at, mut end, mut rdb) = (Transfer::default(), 0, 0, Vec::new());
         while !transfer.is_whole() && end < bytes.len() {

@@ -1,17 +1,17 @@
-//! One key's value, in any encoding: its digest is that of what it means.
+//! Reads one key's value in any encoding, and computes the digest of its logical content.
 //!
-//! What counts:
-//! - string: its bytes; of a HyperLogLog its registers (`hll`).
-//! - list: its elements in order. Set: its members. Hash: fields, values, and when fields expire.
-//! - sorted set: members and scores. -0 counts as 0, since packed encodings do not keep it.
-//! - stream: see `stream`.
-//! - array: see `array`.
-//! - vector set: see `vectorset`.
+//! The digest covers:
+//! - string: its bytes, or the registers of a HyperLogLog (`hll`).
+//! - list: its elements in order.
+//! - set: its members.
+//! - hash: its fields, their values and their expiry times.
+//! - sorted set: its members and scores. -0 counts as 0, because packed encodings do not preserve it.
+//! - stream, array and vector set: see `stream`, `array` and `vectorset`.
 //!
-//! What does not: encodings, the order of what has none, compression, how a list or a stream is cut into nodes.
+//! It ignores encodings, the order of unordered elements, compression, and how a list or a stream is divided into nodes.
 //!
-//! What can't be read is there, and that is all that is known of it ([`Found`]): values of other modules, and packed ones that a server
-//! loads without looking into them, and that contradict themselves.
+//! Some values can't be interpreted, and only their existence counts ([`Found`]). These are the values of other modules, and inconsistent
+//! packed values that a server loads without checking.
 
 mod array;
 mod fields;
@@ -37,7 +37,7 @@ use nodes::Nodes;
 use packed::{Form, Packed};
 use stream::Stream;
 
-/// What a digest is of: the first byte of each. They never change.
+/// The first hashed byte of each kind of item. These bytes must never change.
 mod tag {
     pub(super) const STRING: u8 = b's';
     pub(super) const LIST: u8 = b'l';
@@ -59,12 +59,12 @@ mod tag {
     pub(super) const INDEXED: u8 = b'i';
 }
 
-/// What is known of a value that has gone by.
+/// The digests of a value that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
-    /// Of all that is written of it, but for encodings. Servers that hold the same may write something else.
+    /// The digest of everything that is written, except for encodings. It can differ between servers with equal data.
     pub(crate) written: Digest,
-    /// Of what it means: the same on all servers that hold the same. `None` if that can't be read.
+    /// The digest of the logical content, which is equal on servers with equal data. `None` if the value can't be interpreted.
     pub(crate) meaning: Option<Digest>,
 }
 
@@ -77,14 +77,14 @@ impl From<Digest> for Found {
     }
 }
 
-/// The digest of parts without an order.
+/// Returns the digest of unordered parts.
 fn of_bag(bag: &Bag) -> Digest {
     let mut sip = Sip::new(tag::BAG);
     bag.write_to(&mut sip);
     sip.finish()
 }
 
-/// What is known of a value that contradicts itself, of which `written` is the digest.
+/// Returns the result for an inconsistent value, whose bytes have the digest `written`.
 fn unread(written: Digest) -> Found {
     Found {
         written,
@@ -92,7 +92,7 @@ fn unread(written: Digest) -> Found {
     }
 }
 
-/// A score as it counts.
+/// Returns the bits of a score to hash, with -0 turned into 0.
 fn score_bits(score: f64) -> u64 {
     (score + 0.0).to_bits()
 }
@@ -109,7 +109,7 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    /// A value of the type that `type_byte` names in a file of `magic`.
+    /// Starts a value of the type that `type_byte` denotes in a file of `magic`.
     pub(crate) fn new(type_byte: u8, magic: Magic, version: u32) -> Result<(Kind, Value), Fault> {
         let flat = |shape| Value::Flat(Flat::new(shape));
         let packed = |form| Value::Packed(Packed::new(form));
@@ -146,7 +146,7 @@ impl Value {
                 (Kind::Array, Value::Array(Box::new(Array::new())))
             }
             22 if magic == Magic::Valkey => (Kind::Hash, flat(Shape::HashTimesBehind)),
-            // As release candidates of Redis 7.4 wrote them.
+            // Release candidates of Redis 7.4 wrote types 22 and 23.
             22 if fields_expire => (Kind::Hash, flat(Shape::HashTimes { relative: false })),
             23 if fields_expire => (Kind::Hash, packed(Form::HashListpackTimes { least: false })),
             24 if fields_expire => (Kind::Hash, flat(Shape::HashTimes { relative: true })),
@@ -155,7 +155,7 @@ impl Value {
         })
     }
 
-    /// Reads on. What it is, when the value has ended.
+    /// Continues reading. Returns the digests once the value has ended.
     pub(crate) fn advance(
         &mut self,
         lexer: &mut Lexer,

@@ -1,23 +1,23 @@
-//! Ziplists, the packed encoding before Redis 7.0: in old files, and in no newer one.
+//! Reads ziplists, the packed encoding before Redis 7.0. Only old files contain them.
 //!
-//! | bytes | |
+//! | bytes | field |
 //! |---|---|
-//! | 4 | length of all, little endian |
-//! | 4 | where the last element begins |
-//! | 2 | elements, 65,535 when they are that many or more |
-//! | … | elements: length of the one before, encoding, data |
+//! | 4 | total length, little endian |
+//! | 4 | position of the last element |
+//! | 2 | number of elements, or 65,535 if there are that many or more |
+//! | … | elements: length of the previous element, encoding, data |
 //! | 1 | 0xff |
 
 use crate::error::Fault;
 use crate::listpack::{Item, int24, take, take_slice};
 
-/// The elements of a ziplist.
+/// An iterator over the elements of a ziplist.
 pub(crate) struct Ziplist<'a> {
     rest: &'a [u8],
     bytes: usize,
-    /// Where it says that the last element begins.
+    /// The position of the last element, according to the header.
     tail: usize,
-    /// Where the element before begins.
+    /// The position of the previous element.
     before: usize,
     left: Option<u16>,
     ended: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Ziplist<'a> {
 const HEAD_BYTES: usize = 10;
 
 impl<'a> Ziplist<'a> {
-    /// A ziplist of `bytes`.
+    /// Checks the header of the ziplist in `bytes`.
     pub(crate) fn open(bytes: &'a [u8]) -> Result<Self, Fault> {
         let mut rest = bytes;
         let head = take::<4>(&mut rest)
@@ -82,7 +82,7 @@ impl<'a> Ziplist<'a> {
     }
 }
 
-/// An element without what stands in front of its encoding; `None` when it is cut off.
+/// Reads an element, starting at its encoding. Returns `None` if it is truncated.
 fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
     let Some(&[first]) = take::<1>(rest) else {
         return Ok(None);
@@ -116,7 +116,7 @@ impl<'a> Iterator for Ziplist<'a> {
     }
 }
 
-/// Ziplists as a server writes them, for tests.
+/// Encodes a ziplist as a server does, for tests.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn write(items: &[Item<'_>]) -> Vec<u8> {
     let (mut out, mut before, mut tail) = (vec![0; HEAD_BYTES], 0, HEAD_BYTES);
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn the_documented_example_is_read() {
-        // The one in the comment that heads `ziplist.c`: "2" and "5".
+        // The example from the top of `ziplist.c`: "2" and "5".
         let bytes = b"\x0f\0\0\0\x0c\0\0\0\x02\0\0\xf3\x02\xf6\xff";
         assert_eq!(read(bytes).unwrap(), [Item::Number(2), Item::Number(5)]);
         assert_eq!(write(&[Item::Number(2), Item::Number(5)]), bytes);

@@ -1,19 +1,19 @@
-//! Zipmaps, in which Redis before 2.6 kept small hashes, and which servers load to this day.
+//! Reads zipmaps. Redis before 2.6 stored small hashes in them, and servers still load them.
 //!
-//! | bytes | |
+//! | bytes | field |
 //! |---|---|
-//! | 1 | fields, 254 when they are that many or more |
-//! | … | name: length, bytes; value: length, how many bytes behind it are unused (1), bytes, the unused ones |
+//! | 1 | number of fields, or 254 if there are that many or more |
+//! | … | name: length, bytes; value: length, number of unused bytes (1), bytes, unused bytes |
 //! | 1 | 0xff |
 //!
-//! A length is one byte, or 254 and four in little endian.
+//! A length is one byte, or 254 followed by four bytes in little endian.
 
 use crate::error::Fault;
 use crate::listpack::{Item, take, take_slice};
 
 const CUT: Fault = Fault::Broken("a zipmap's element does not end in it");
 
-/// Names and values in turn.
+/// Returns the names and values, alternating.
 pub(crate) fn elements(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Fault>>, Fault> {
     let (count, mut rest) = bytes.split_first().ok_or(CUT)?;
     let mut all = Vec::new();
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn fields_of_any_length_are_read() {
-        // The example at the head of Redis' zipmap.c, with an unused byte behind the first value.
+        // The example from the top of Redis' zipmap.c, with an unused byte after the first value.
         let good = b"\x02\x03foo\x03\x01bar\0\x05hello\x05\0world\xff";
         let want = [&b"foo"[..], b"bar", b"hello", b"world"].map(Item::Bytes);
         assert_eq!(read(good).unwrap(), want);

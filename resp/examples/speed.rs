@@ -1,5 +1,5 @@
-//! How fast the scanners are, on pipelined small SETs and their answers: `cargo run --release -p redoubt-resp
-//! --example speed`. Prints MB/s and nanoseconds per command for each scanner.
+//! Measures the scanners on pipelined small SETs and their replies. It prints MB/s and nanoseconds per command for each scanner. Run it
+//! with `cargo run --release -p redoubt-resp --example speed`.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

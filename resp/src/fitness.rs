@@ -1,23 +1,23 @@
-//! Whether a server does with the journal's commands what the server did that wrote them (H17).
+//! Decides whether a server would execute the journal's commands as the server that wrote them did (H17).
 //!
-//! A stock replica passes over commands of its master that fail on it, and its offset goes on: an older version does not know
-//! what a newer one sends, SELECT fails beyond the last database, and a module's commands need the module. So each session
-//! record says what its server was, and a server that could pass over something is neither promoted nor folded with.
+//! A stock replica skips a command from its master that fails, and still advances its offset. A command fails if an older version doesn't
+//! know it, if SELECT exceeds the last database, or if its module is missing. Each session record therefore describes its server. A server
+//! that could skip a command is neither promoted nor used for compaction.
 
 use crate::info::{Flavor, ServerInfo};
 use std::fmt;
 
-/// Length of what a session record says of a server at most, bytes: what a node accepts.
+/// The maximum length that a node accepts for a server's description in a session record.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// What a server understands, as a session record says it: `redis 7.4.1, 16 databases, module bf 20802`.
+/// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fitness {
     flavor: Flavor,
     version: (u32, u32, u32),
-    /// `None` in records of before this was recorded.
+    /// `None` in older records, which lack this field.
     databases: Option<u64>,
-    /// Names and versions, by name.
+    /// Names and versions, sorted by name.
     modules: Vec<(String, u64)>,
 }
 
@@ -30,7 +30,7 @@ fn word(flavor: Flavor) -> &'static str {
 }
 
 impl Fitness {
-    /// What a server understands that says `server` of itself, has so many databases, and these modules with their versions.
+    /// Describes a server from its INFO, its number of databases, and its modules with their versions.
     pub fn new(server: &ServerInfo, databases: u64, mut modules: Vec<(String, u64)>) -> Self {
         modules.sort();
         Fitness {
@@ -41,12 +41,12 @@ impl Fitness {
         }
     }
 
-    /// How many databases it has, if that is known.
+    /// Returns the number of databases, if it is known.
     pub fn databases(&self) -> Option<u64> {
         self.databases
     }
 
-    /// What a record says; `None` when it is not of this form.
+    /// Parses the description in a record. Returns `None` if it has another form.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(", ");
         let (kind, version) = parts.next()?.split_once(' ')?;
@@ -69,18 +69,18 @@ impl Fitness {
         Some(found)
     }
 
-    /// The server's name and version.
+    /// Returns the server's name and version.
     pub fn name(&self) -> String {
         let (major, minor, patch) = self.version;
         format!("{} {major}.{minor}.{patch}", word(self.flavor))
     }
 
-    /// Why this server could pass over something that `last` wrote.
+    /// Returns the reason that this server could skip a command that `last` wrote, if there is one.
     pub fn passes_over(&self, last: &Fitness) -> Option<String> {
         let older = if self.flavor == last.flavor {
             self.version < last.version
         } else {
-            // Valkey went its own way from Redis 7.2 on. Until then each reads the other.
+            // Valkey forked from Redis 7.2. Each product understands the other's stream up to that version.
             let common = last.flavor != Flavor::Other && (last.version.0, last.version.1) <= (7, 2);
             let reads_it = match self.flavor {
                 Flavor::Redis => self.version >= (7, 2, 0),
@@ -108,7 +108,7 @@ impl Fitness {
         }
         let has =
             |(name, version): &(String, u64)| self.modules.iter().any(|(n, v)| n == name && v >= version);
-        // What is built into one flavor is no module of the other.
+        // Compare modules only within a flavor: one flavor's built-in module is not a module in the other.
         let missing = last
             .modules
             .iter()
@@ -151,7 +151,7 @@ mod tests {
             "redis 7.0.15, 16 databases",
             "valkey 9.1.2, 4 databases, module lua 1",
             "redis 7.4.1, 16 databases, module bf 20802, module search 21005",
-            // Of before more than the version was recorded.
+            // An older record, which has only the version.
             "redis 7.0.15",
         ] {
             assert_eq!(fitness(text).to_string(), text);

@@ -1,8 +1,7 @@
-//! What `cargo fuzz` calls: everything that reads bytes of a connection, given any bytes (`fuzz/`).
+//! The targets of `cargo fuzz` (`fuzz/`). They pass arbitrary bytes to every parser of network input.
 //!
-//! Each target cuts its bytes as the input says, and asks for the same outcome as for the bytes in one piece, and for that
-//! of a reader which is written as simply as can be and sees all bytes at once. Each function panics, or takes for ever,
-//! where the code under it has a fault.
+//! Each target splits its bytes as the input specifies. It checks that the result equals that for the unsplit bytes, and that of a simple
+//! reference parser. A bug in the tested code makes the target panic or hang.
 
 mod psync;
 mod reply;
@@ -13,7 +12,7 @@ pub mod target;
 
 use target::Target;
 
-/// All of them.
+/// All fuzz targets of this crate.
 pub const TARGETS: [Target; 4] = [
     Target {
         name: "request",
@@ -40,29 +39,29 @@ pub const TARGETS: [Target; 4] = [
 /// Runs the target `name`.
 ///
 /// # Panics
-/// When there is none of that name, or it finds a fault.
+/// When no target has that name, or the target finds a bug.
 pub fn run(name: &str, bytes: &[u8]) {
     target::run(&TARGETS, name, bytes);
 }
 
-/// Bytes of an input that say how the others are cut.
+/// The number of leading input bytes that specify how the rest is split.
 pub const CUT_BYTES: usize = 4;
-/// Stands for many bytes of one value: the next byte says how many, the one behind it which.
+/// An escape for a run of equal bytes. The next byte gives the count, and the one after it the value.
 const MANY: u8 = 0xf5;
-/// Bytes that [`MANY`] stands for, per count: beyond 64 KB, where limits lie, with two of them.
+/// The bytes that [`MANY`] expands to per count. A high count exceeds 64 KB, where the limits lie.
 const MANY_BYTES: usize = 500;
-/// What an input may grow to, bytes: some times what is held of a command.
+/// The maximum size of an expanded input: a few times the buffer limit for a command.
 const BYTES_MAX: usize = 300_000;
 
-/// An input: bytes, and how they are cut.
+/// A fuzz input: bytes, and how they are split.
 pub struct Cut {
-    /// The bytes.
+    /// The expanded bytes.
     pub bytes: Vec<u8>,
     lengths: [usize; CUT_BYTES],
 }
 
 impl Cut {
-    /// Reads an input. Small ones may stand for large ones: the fuzzer is quick with small ones.
+    /// Decodes an input. A small input can expand to a large one, because the fuzzer is faster with small inputs.
     pub fn of(input: &[u8]) -> Option<Self> {
         let (cuts, mut rest) = input.split_first_chunk::<CUT_BYTES>()?;
         let mut bytes = Vec::new();
@@ -81,12 +80,12 @@ impl Cut {
             };
         }
         let mut lengths = cuts.map(|n| usize::from(n) + 1);
-        // Pieces of one byte alone would make large inputs slow, and show nothing else.
+        // Using only one-byte pieces would make large inputs slow, and find nothing new.
         lengths[CUT_BYTES - 1] *= 1 + bytes.len() / 500;
         Some(Cut { bytes, lengths })
     }
 
-    /// The pieces.
+    /// Returns the bytes in pieces.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = self.bytes.as_slice();
         let mut lengths = self.lengths.iter().cycle();
@@ -99,13 +98,12 @@ impl Cut {
     }
 }
 
-/// An input with these bytes, cut into small pieces and larger ones.
+/// Returns an input that splits these bytes into small and larger pieces.
 fn seed(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     [&[0, 6, 2, 40], bytes.as_ref()].concat()
 }
 
-/// The text of a number in a header, as strictly as servers read it: digits without a leading zero. `None` for one that no
-/// more bytes could complete.
+/// Parses a header's number as strictly as servers do: digits without a leading zero. Returns `None` for any other text.
 fn plain_number(text: &[u8]) -> Option<u64> {
     let plain = text.iter().all(u8::is_ascii_digit) && (text.len() < 2 || text[0] != b'0');
     if !plain || text.len() > 10 {

@@ -1,26 +1,25 @@
-//! INFO: what a server says about itself, and what of it is a fence.
+//! Parses INFO, and decides whether a reply is a valid barrier.
 //!
-//! Decides when an answer may stand as a *fence*: only a whole, well-formed `INFO replication` of a master,
-//! which names role, replid and offset at once (H9, H25). Knows nothing of connections, sessions or time;
-//! whether the replid is the session's is the caller's question.
+//! Only a master's whole, well-formed `INFO replication` is a valid barrier, because it names role, replid and offset at once (H9, H25).
+//! This module knows no connections, sessions or time. The caller checks that the replid is the session's.
 
 use crate::number::{signed, unsigned};
 use crate::reply::Value;
 use redoubt_types::{Offset, ReplId, RunId};
 
-/// The text of an INFO answer, of any sections.
+/// The text of an INFO reply, with any sections.
 #[derive(Clone, Copy, Debug)]
 pub struct Info<'a> {
     text: &'a [u8],
 }
 
-/// Takes the text of an INFO answer. Lines that are no `name:value` are passed over.
+/// Wraps the text of an INFO reply. Lines that are not `name:value` are skipped.
 pub fn parse_info(text: &[u8]) -> Info<'_> {
     Info { text }
 }
 
 impl<'a> Info<'a> {
-    /// All fields, in order.
+    /// Returns all fields in order.
     pub fn fields(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         self.text.split(|b| *b == b'\n').filter_map(|line| {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -32,13 +31,13 @@ impl<'a> Info<'a> {
         })
     }
 
-    /// The value of the field `name`, as text. Goes over the text at each call.
+    /// Returns the value of the field `name` as text. Each call scans the text.
     pub fn get(self, name: &str) -> Option<&'a str> {
         let (_, value) = self.fields().find(|(n, _)| *n == name.as_bytes())?;
         std::str::from_utf8(value).ok()
     }
 
-    /// The value of the field `name`, if it is a plain unsigned number.
+    /// Returns the value of the field `name`, if it is a plain unsigned number.
     pub fn number(self, name: &str) -> Option<u64> {
         unsigned(self.get(name)?.as_bytes())
     }
@@ -56,7 +55,7 @@ fn wrong(field: &'static str) -> InfoError {
     InfoError { field }
 }
 
-/// A server's role, as it says itself.
+/// The role that a server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It takes writes from clients.
@@ -70,27 +69,27 @@ pub enum Role {
 pub struct ReplicationInfo {
     /// The role.
     pub role: Role,
-    /// The replid (`master_replid`): a replica's is its master's.
+    /// The replid (`master_replid`). A replica reports its master's.
     pub replid: ReplId,
-    /// The second replid; `None` when the server has none (it prints 40 zeros then).
+    /// The second replid, or `None` if the server has none (it then prints 40 zeros).
     pub replid2: Option<ReplId>,
-    /// End of the stream that the server holds (`master_repl_offset`), for a replica too.
+    /// The end of the stream that the server holds (`master_repl_offset`), also for a replica.
     pub offset: Offset,
-    /// End (exclusive) of what is valid under the second replid. The server prints the first offset that is
-    /// *not*: one promoted at N prints N + 1, and answers `PSYNC <replid2> N+1` with CONTINUE.
+    /// The exclusive end of the range that is valid under the second replid. The server prints one more: a server promoted at N prints N +
+    /// 1, and answers `PSYNC <replid2> N+1` with CONTINUE.
     pub second_offset: Option<Offset>,
-    /// A replica's link to its master; false for a master.
+    /// Whether a replica's link to its master is up. False for a master.
     pub link_up: bool,
-    /// How far a replica has applied its master's stream. Redis prints 1 before it ever had a master, so this
-    /// means something only together with `link_up`. `None` for a master.
+    /// How far a replica has applied its master's stream. Redis prints 1 before it ever had a master, so use this only together with
+    /// `link_up`. `None` for a master.
     pub slave_repl_offset: Option<Offset>,
-    /// Size of the backlog, bytes.
+    /// The backlog's capacity in bytes.
     pub backlog_size: u64,
     /// Bytes that the backlog holds.
     pub backlog_histlen: u64,
-    /// Number of the first byte in the backlog, counted from 1 as PSYNC counts; 0 when there is no backlog.
+    /// The number of the backlog's first byte, counted from 1 as in PSYNC. It is 0 without a backlog.
     pub backlog_first_byte_offset: u64,
-    /// A replica's master.
+    /// The host of a replica's master.
     pub master_host: Option<String>,
     /// The port of a replica's master.
     pub master_port: Option<u16>,
@@ -103,7 +102,7 @@ pub struct ReplicationInfo {
 /// Parses the `replication` section in one pass.
 ///
 /// # Errors
-/// When a field that every server from 7.0 on prints is missing or malformed.
+/// When a field is missing or malformed that every server from 7.0 on prints.
 pub fn parse_replication(text: &[u8]) -> Result<ReplicationInfo, InfoError> {
     let mut role = None;
     let mut replid = None;
@@ -155,8 +154,8 @@ pub fn parse_replication(text: &[u8]) -> Result<ReplicationInfo, InfoError> {
     found.replid = replid.ok_or_else(|| wrong("master_replid"))?;
     found.replid2 = replid2.filter(|id| id.as_bytes() != &[b'0'; 40]);
     found.offset = offset.ok_or_else(|| wrong("master_repl_offset"))?;
-    // N + 1 names the first byte that the second replid does not cover, so N is the end: the same step back
-    // as from PSYNC's number to what its sender holds. -1 means none.
+    // N + 1 is the first byte that the second replid does not cover, so N is the end. PSYNC's number needs the same conversion. -1 means
+    // none.
     found.second_offset = found.replid2.and(second_offset.and_then(Offset::from_psync));
     Ok(found)
 }
@@ -169,40 +168,40 @@ fn parse_role(value: &[u8]) -> Option<Role> {
     }
 }
 
-/// Whose server it is.
+/// The server's product.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavor {
     /// Redis itself.
     Redis,
     /// Valkey.
     Valkey,
-    /// Something else that speaks the protocol.
+    /// Another server that speaks the protocol.
     Other,
 }
 
-/// What the `server`, `persistence` and `stats` sections of INFO say.
+/// Fields of the `server`, `persistence` and `stats` sections of INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
     /// The identity of the process.
     pub run_id: RunId,
-    /// The version, of the flavor's own counting.
+    /// The version, in the flavor's own numbering.
     pub version: (u32, u32, u32),
-    /// Whose server it is.
+    /// The server's product.
     pub flavor: Flavor,
     /// Whether it is loading its data set; false when the `persistence` section is missing.
     pub loading: bool,
     /// The port that it listens on.
     pub tcp_port: Option<u16>,
-    /// Commands of its master that failed on it (H17); `None` when the `stats` section is missing.
+    /// The number of commands from its master that failed (H17). `None` when the `stats` section is missing.
     pub unexpected_error_replies: Option<u64>,
     /// Its process id.
     pub process_id: Option<u32>,
 }
 
-/// Parses the sections that tell what a server is (`INFO`, or `INFO server persistence stats`).
+/// Parses the sections that describe a server (`INFO`, or `INFO server persistence stats`).
 ///
 /// # Errors
-/// When run id or version are missing or malformed.
+/// When the run id or the version is missing or malformed.
 pub fn parse_server(text: &[u8]) -> Result<ServerInfo, InfoError> {
     let info = parse_info(text);
     let run_id = info.get("run_id").and_then(|id| RunId::parse(id.as_bytes()).ok());
@@ -234,7 +233,7 @@ pub fn parse_server(text: &[u8]) -> Result<ServerInfo, InfoError> {
     })
 }
 
-/// `7.0.15`, also with a suffix behind the third number (`8.0.0-rc1`).
+/// Parses `7.0.15`, with an optional suffix after the third number (`8.0.0-rc1`).
 fn parse_version(text: &str) -> Option<(u32, u32, u32)> {
     let mut parts = text.splitn(3, '.');
     let major = parts.next()?.parse().ok()?;
@@ -244,25 +243,25 @@ fn parse_version(text: &str) -> Option<(u32, u32, u32)> {
     Some((major, minor, last[..digits].parse().ok()?))
 }
 
-/// What an answer to `INFO replication` says, as a fence.
+/// The meaning of a reply to the barrier, `INFO replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceAnswer {
-    /// A master's: every reply *received* before it was asked has its effects at or before `offset`.
+    /// The server is a master. Every reply that was *received* before the barrier was sent has its effects at or before `offset`.
     Master {
-        /// The history that the offset counts in; another one than the session's ends the session.
+        /// The history that the offset belongs to. A replid other than the session's ends the session.
         replid: ReplId,
-        /// The fence point.
+        /// The barrier offset.
         offset: Offset,
     },
-    /// A script keeps the server busy, or it is loading: not yet, ask again.
+    /// The server is running a script, or is loading. Send the barrier again.
     Busy,
-    /// The server is no master.
+    /// The server is not a master.
     NotMaster,
-    /// Nothing that can be understood: it proves nothing.
+    /// The reply can't be understood, and proves nothing.
     Malformed,
 }
 
-/// Judges the answer to `INFO replication`. Only a well-formed answer of a master is a fence.
+/// Classifies the reply to `INFO replication`. Only a master's well-formed reply is a valid barrier.
 pub fn fence_of(answer: &Value) -> FenceAnswer {
     if let Some(error) = answer.as_error() {
         let busy = ["BUSY ", "LOADING "].iter().any(|code| error.starts_with(code));

@@ -1,11 +1,10 @@
-//! Header numbers (`*3\r\n`, `$100\r\n`), read as strictly as Redis' `string2ll` reads them: no sign but `-`,
-//! no leading zero. What a scanner reads differently from the server behind it is how requests are smuggled.
+//! Parses the numbers in headers (`*3\r\n`, `$100\r\n`) as strictly as Redis' `string2ll`: no sign except `-`, and no leading zero. A
+//! scanner that parsed them differently from its server would allow request smuggling.
 
-/// Digits of the longest header number that is ever valid; longer ones are refused unread.
+/// The number of digits in the longest valid header number. Longer numbers are refused.
 const DIGITS_MAX: u8 = 10;
 
-/// An unsigned number of which a prefix has been read. Holds at most [`DIGITS_MAX`] digits, so it can't
-/// overflow.
+/// An unsigned number that is being read. It has at most [`DIGITS_MAX`] digits, so it can't overflow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digits {
     value: u64,
@@ -13,7 +12,7 @@ pub(crate) struct Digits {
 }
 
 impl Digits {
-    /// Takes one more digit; `None` when `byte` can't continue a number.
+    /// Appends a digit. Returns `None` if `byte` can't continue the number.
     pub(crate) fn push(self, byte: u8) -> Option<Self> {
         let digit = byte.wrapping_sub(b'0');
         let leading_zero = self.count > 0 && self.value == 0;
@@ -26,14 +25,14 @@ impl Digits {
         })
     }
 
-    /// The number, if there was a digit at all.
+    /// Returns the number, if it has at least one digit.
     pub(crate) fn value(self) -> Option<u64> {
         (self.count > 0).then_some(self.value)
     }
 }
 
-/// Reads `<kind><digits>\r\n` at the start of `bytes`: the number and the header's length. `None` when it is
-/// incomplete *or* malformed: the caller then goes byte by byte, so that there is one place that words errors.
+/// Parses `<kind><digits>\r\n` at the start of `bytes`, and returns the number and the header's length. Returns `None` if it is incomplete
+/// *or* malformed. The caller then parses byte by byte, so that only one place produces errors.
 #[inline]
 pub(crate) fn whole_header(kind: u8, bytes: &[u8]) -> Option<(u64, usize)> {
     if *bytes.first()? != kind {

@@ -1,8 +1,7 @@
-//! PSYNC: how a replica and a master agree from where the stream goes on. Pure on both sides.
+//! Both sides of PSYNC, the handshake in which a replica and a master agree where the stream continues.
 //!
-//! Decides who may continue and from which offset. Promises never to continue a replica beyond what its
-//! replid is valid for (H15), and to name the newest replid in every answer. Knows nothing of sockets, of time,
-//! or of where the stream's bytes are.
+//! It decides whether a replica may continue, and from which offset. It never continues a replica beyond the end of its replid (H15), and
+//! every answer names the newest replid. It is pure: it knows no socket or clock, nor where the stream is stored.
 
 mod master;
 mod rdb;
@@ -16,48 +15,55 @@ use crate::stream::encode_command;
 use bytes::{BufMut, BytesMut};
 use redoubt_types::{Lineage, Offset, ReplId};
 
-/// What a replica asks for.
+/// A replica's PSYNC request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PsyncAsk {
-    /// It holds nothing that it could continue from.
+    /// The replica has no history to continue from.
     Full,
-    /// It holds the history `replid` up to `held`, and asked for the byte behind.
+    /// The replica holds the history `replid` up to `held`, and asked for the next byte.
     Partial {
-        /// The history, by whichever of its names the replica knows.
+        /// The replid under which the replica knows the history.
         replid: ReplId,
-        /// The end of what it holds: `PSYNC replid 135` holds 134.
+        /// The end of the replica's stream: `PSYNC replid 135` means 134.
         held: Offset,
     },
 }
 
-/// What a replica is answered.
+/// The answer to a PSYNC request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PsyncAnswer {
-    /// It goes on from where it is.
+    /// The replica continues from its own offset.
     Continue {
         /// The newest replid, which the replica takes as its own.
         replid: ReplId,
-        /// The stream's first byte is the one behind this offset.
+        /// The offset after which the stream continues.
         from: Offset,
     },
-    /// It takes a base, and the stream from there.
+    /// The replica gets a base, and the stream from there.
     FullResync {
         /// The newest replid.
         replid: ReplId,
-        /// The base's offset; the stream's first byte is the one behind it.
+        /// The base's offset, after which the stream continues.
         at: Offset,
     },
 }
 
-/// Answers a replica, from a journal that holds the stream from `begin` to `tail` and a base at `base`, which is in between.
+/// Answers a replica, given a journal with the stream from `begin` to `tail` and a base at `base`, which lies between them.
 ///
-/// `tail` MUST be quorum-confirmed: a replica that is ahead of a tail that merely lags would get a full resync
-/// (H8). What a replica asks is the byte *behind* what it holds, so both ends count. With begin 100, tail 200:
-/// held 99 needs byte 100, which is gone: full. Held 100 needs byte 101, the first there is: continue. Held
-/// 200 needs 201, the next to come: continue. Held 201 is not of this history: full. Under a replid that ended
-/// at 150, held 150 needs byte 151, the first under its successor: continue, and it is told the newest replid.
-/// Held 151 has a byte of its own where ours begin: full. A full sync is of the base at `base` and the stream from there on, whatever
-/// the stream still has of what is before it.
+/// `tail` MUST be confirmed by a quorum. Otherwise a replica that is ahead of a lagging tail would get a full resync (H8).
+///
+/// A replica asks for the byte *after* those that it holds, so both ends are inclusive. With begin 100 and tail 200:
+///
+/// | held | replid | next byte | answer |
+/// |---|---|---|---|
+/// | 99 | newest | 100 is gone | full |
+/// | 100 | newest | 101 is the first available | continue |
+/// | 200 | newest | 201 is the next to be written | continue |
+/// | 201 | newest | the replica has another history | full |
+/// | 150 | ended at 150 | 151 is the successor's first | continue, with the newest replid |
+/// | 151 | ended at 150 | the replica's byte 151 is not the journal's | full |
+///
+/// A full sync sends the base at `base` and the stream from there, even if older parts of the stream still exist.
 pub fn answer(lineage: &Lineage, tail: Offset, begin: Offset, base: Offset, ask: &PsyncAsk) -> PsyncAnswer {
     let newest = lineage.last().replid;
     match ask {
@@ -77,8 +83,8 @@ pub fn answer(lineage: &Lineage, tail: Offset, begin: Offset, base: Offset, ask:
 }
 
 impl PsyncAnswer {
-    /// Appends the answer's line. Nothing but the stream (or the base) may follow it (H15). A replica without
-    /// psync2 can't take another replid: it gets a bare `+CONTINUE`, which no supported server needs.
+    /// Appends the answer's line. Only the stream or the base may follow it (H15). A replica without psync2 can't adopt another replid, so
+    /// it gets a bare `+CONTINUE`. No supported server needs that.
     pub fn encode(&self, psync2: bool, out: &mut BytesMut) {
         match self {
             PsyncAnswer::Continue { .. } if !psync2 => out.put_slice(b"+CONTINUE\r\n"),
@@ -92,13 +98,13 @@ impl PsyncAnswer {
     }
 }
 
-/// Appends `REPLCONF ACK <offset>`: what a replica says it holds. MUST NOT be past what is committed (H12).
+/// Appends `REPLCONF ACK <offset>`, with which a replica reports its offset. The offset MUST NOT exceed the committed offset (H12).
 pub fn ack_command(offset: Offset, out: &mut BytesMut) {
     encode_command(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()], out);
 }
 
-/// Appends `REPLCONF GETACK *`. On a replication link it is bytes of the stream and counts in its offset, so
-/// nobody but the stream's master may send it (H15).
+/// Appends `REPLCONF GETACK *`. On a replication link it is part of the stream and counts in its offset, so only the stream's master may
+/// send it (H15).
 pub fn getack(out: &mut BytesMut) {
     encode_command(&[b"REPLCONF", b"GETACK", b"*"], out);
 }

@@ -1,8 +1,7 @@
-//! What servers answer: where each RESP2 or RESP3 frame ends, and the few that are read or rewritten.
+//! Finds where each *top-level* RESP2 or RESP3 frame of a server ends, and decodes or rewrites a few frames.
 //!
-//! Decides the boundaries of *top-level* frames. Promises the same frames for any cutting of the input, linear
-//! time, and memory bounded by the depth cap. Types that no stock server sends (streamed strings and
-//! aggregates) are errors. Knows nothing of which request a frame answers.
+//! The frames are the same however the input is split. Scanning takes linear time, and the depth limit bounds its memory. Types that no
+//! stock server sends (streamed strings and aggregates) are errors. This module does not know which request a frame answers.
 
 mod rewrite;
 mod scan;
@@ -14,13 +13,13 @@ pub use value::{Value, parse_frame};
 
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
 
-/// Why bytes can't be a server's answers. All of them are final: no boundary behind them can be trusted.
+/// The reason that bytes are not valid replies. Every error is final, because no later boundary can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// A frame began with a byte that is no type.
+    /// A frame began with a byte that is not a type.
     #[error("an answer can't begin with '{}'", .0.escape_ascii())]
     UnknownType(u8),
-    /// A length is missing or no plain decimal; a streamed type has `?` there.
+    /// A length is missing or not a plain decimal. A streamed type has `?` there.
     #[error("an answer has a malformed length")]
     BadLength,
     /// An aggregate has more than [`REPLY_ELEMENTS_MAX`] elements.
@@ -29,8 +28,8 @@ pub enum ReplyError {
     /// A bulk string has more than [`REPLY_BULK_BYTES_MAX`] bytes.
     #[error("an answer has a string of {0} bytes, more than {REPLY_BULK_BYTES_MAX}")]
     BulkTooLong(u64),
-    /// Aggregates are nested deeper than [`REPLY_DEPTH_MAX`](redoubt_types::limits::REPLY_DEPTH_MAX), or than
-    /// [`RESP_DEPTH_MAX`](redoubt_types::limits::RESP_DEPTH_MAX) in what is decoded.
+    /// Aggregates are nested deeper than [`REPLY_DEPTH_MAX`](redoubt_types::limits::REPLY_DEPTH_MAX), or deeper than
+    /// [`RESP_DEPTH_MAX`](redoubt_types::limits::RESP_DEPTH_MAX) in a decoded frame.
     #[error("an answer is nested too deep")]
     TooDeep,
     /// A line or string does not end with CR LF.
@@ -44,10 +43,10 @@ pub enum ReplyError {
     Poisoned,
 }
 
-/// Where a top-level frame ended.
+/// The end of a top-level frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameEnd {
-    /// Index behind the frame's last byte in the slice (or output) at hand.
+    /// The index after the frame's last byte in the current slice or output.
     pub end: usize,
     /// The frame's type byte: `+`, `-`, `:`, `$`, `*`, `_`, `,`, `#`, `!`, `=`, `(`, `%`, `~`, or `>` for a push,
     /// which answers no request. Attributes belong to the frame that they precede.

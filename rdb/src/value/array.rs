@@ -45,7 +45,7 @@ impl Array {
         }
     }
 
-    /// Reads on. Returns the digest once the value has ended.
+    /// Continues reading. Returns the digest once the value has ended.
     pub(super) fn advance(
         &mut self,
         lexer: &mut Lexer,

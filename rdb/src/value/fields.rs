@@ -1,4 +1,4 @@
-//! Hashes of which fields expire, taken apart.
+//! Splits a hash with expiring fields into its fields.
 
 use crate::Magic;
 use crate::error::Fault;
@@ -9,10 +9,10 @@ use crate::number::Decimal;
 const CUT: Fault = Fault::Broken("a hash does not end in its value");
 const NEVER: Fault = Fault::Broken("a field expires after the end of time");
 
-/// Name, value and expiry of a field.
+/// A callback that receives a field's name, value and expiry.
 type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<i64>);
 
-/// Shows the fields of the whole value `bytes`, which is of a type that tells when fields expire.
+/// Calls `each` for every field of the complete value `bytes`, whose type must have field expiries.
 pub(crate) fn each_field(type_byte: u8, magic: Magic, bytes: &[u8], each: Each<'_>) -> Result<(), Fault> {
     let (mut lexer, mut input) = (Lexer::default(), Input::new(bytes));
     match (magic, type_byte) {
@@ -42,7 +42,7 @@ fn times_behind(lexer: &mut Lexer, input: &mut Input<'_>, each: Each<'_>) -> Res
     Ok(())
 }
 
-/// Times are absolute without `least_ms`, and else relative to it, where 1 is that one.
+/// Reads fields that begin with their expiry. Times are absolute without `least_ms`. Otherwise they are relative, and 1 means `least_ms`.
 fn times_in_front(
     lexer: &mut Lexer,
     input: &mut Input<'_>,
@@ -78,7 +78,7 @@ fn packed(bytes: &[u8], each: Each<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Hands on the string that an element stands for.
+/// Passes an element to `to` as a string.
 fn text(item: Item<'_>, to: &mut dyn FnMut(&[u8])) {
     match item {
         Item::Bytes(bytes) => to(bytes),

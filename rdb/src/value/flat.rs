@@ -1,4 +1,4 @@
-//! Values whose elements are written one by one: what a server keeps in a hash table.
+//! Reads values whose elements are written one by one, such as those that a server keeps in a hash table.
 
 use super::{of_bag, score_bits, tag};
 use crate::digest::{Bag, Digest, Sip};
@@ -6,18 +6,17 @@ use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 use crate::number::score;
 
-/// What an element consists of.
+/// The layout of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     List,
     Set,
     Hash,
-    /// Member, score as text behind its length.
+    /// Member, then score as text with a length prefix.
     ZsetText,
     /// Member, score as eight bytes.
     ZsetBinary,
-    /// Expiry (0: none), field, value. If it is relative, then to the least, which stands in front of all, and
-    /// 1 is that one.
+    /// Expiry (0: none), field, value. With `relative`, the earliest expiry precedes all elements, and 1 means that time.
     HashTimes {
         relative: bool,
     },
@@ -46,7 +45,7 @@ pub(crate) struct Flat {
     least_ms: i64,
     time_ms: Option<i64>,
     score: Vec<u8>,
-    /// The element, or all of a list.
+    /// The hash of the current element, or of the whole list.
     part: Sip,
     bag: Bag,
 }
@@ -75,7 +74,7 @@ impl Flat {
         }
     }
 
-    /// Where an element begins.
+    /// Returns the first stage of an element.
     fn first(&self) -> Stage {
         match self.shape {
             Shape::HashTimes { .. } => Stage::Time,
@@ -83,7 +82,7 @@ impl Flat {
         }
     }
 
-    /// Ends an element. The digest, if it was the last.
+    /// Ends an element. Returns the digest if it was the last.
     fn end_element(&mut self) -> Option<Digest> {
         self.left -= 1;
         if self.shape == Shape::List {
@@ -120,7 +119,7 @@ impl Flat {
         self.end_element()
     }
 
-    /// When the field expires, from what is written for it.
+    /// Decodes a field's expiry time.
     fn time(&self, written: u64) -> Result<Option<i64>, Fault> {
         let relative = self.shape == Shape::HashTimes { relative: true };
         let beyond = match (written, relative) {
@@ -136,7 +135,7 @@ impl Flat {
             .ok_or(Fault::Broken("a field expires after the end of time"))
     }
 
-    /// Reads on. The digest, when the value has ended.
+    /// Continues reading. Returns the digest once the value has ended.
     pub(super) fn advance(
         &mut self,
         lexer: &mut Lexer,

@@ -1,12 +1,12 @@
-//! HyperLogLogs: strings that servers count with.
+//! Reads strings, and recognizes those that are HyperLogLogs.
 //!
-//! What counts is their registers. What does not: the cached count, which a server writes into the key when it is asked (PFCOUNT, on a
-//! read-only replica too), and whether zeros are written out, which `hll-sparse-max-bytes` decides on each server.
+//! Only a HyperLogLog's registers count. Its cached count does not, because PFCOUNT writes it into the key even on a read-only replica. Nor
+//! does the choice of dense or sparse form, which `hll-sparse-max-bytes` decides on each server.
 //!
-//! | bytes | |
+//! | bytes | field |
 //! |---|---|
 //! | 4 | `HYLL` |
-//! | 1 | 0: every register is written, in 6 bits; 1: runs of equal ones are |
+//! | 1 | 0: dense, with 6 bits for every register; 1: sparse, with runs of equal registers |
 //! | 3 | zero |
 //! | 8 | the cached count |
 //! | … | registers |
@@ -19,12 +19,12 @@ use crate::lexer::Sink;
 const MAGIC: &[u8; 4] = b"HYLL";
 const HEAD_BYTES: usize = 16;
 const REGISTERS: usize = 16_384;
-/// Every register in 6 bits.
+/// The size of the dense form, with 6 bits for every register.
 const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * 6 / 8;
-/// No run takes more than two bytes, and none is shorter than one register.
+/// The maximum size. A run takes at most two bytes, and covers at least one register.
 const BYTES_MAX: usize = HEAD_BYTES + 2 * REGISTERS;
 
-/// A string on its way into its digest, and held beside that for as long as it may be a HyperLogLog.
+/// Hashes a string, and also buffers it while it may be a HyperLogLog.
 pub(crate) struct Text {
     sip: Sip,
     held: Option<Vec<u8>>,
@@ -38,7 +38,7 @@ impl Text {
         }
     }
 
-    /// What it is, once it has ended.
+    /// Returns the digests of the complete string.
     pub(super) fn finish(&self) -> Found {
         let written = self.sip.finish();
         let registers = self.held.as_deref().and_then(registers);
@@ -69,7 +69,7 @@ impl Sink for Text {
     }
 }
 
-/// The digest of a HyperLogLog's registers; `None` if it is none, or one that a server would call corrupted.
+/// Returns the digest of a HyperLogLog's registers. Returns `None` for another string, or one that a server would call corrupted.
 fn registers(bytes: &[u8]) -> Option<Digest> {
     let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
     let all = match (head.starts_with(MAGIC), head[4]) {
@@ -83,7 +83,7 @@ fn registers(bytes: &[u8]) -> Option<Digest> {
     Some(sip.finish())
 }
 
-/// Four registers are three bytes, the lowest bits first.
+/// Decodes the dense form, which packs four registers into three bytes, lowest bits first.
 fn dense(bytes: &[u8]) -> Vec<u8> {
     let four = |b: &[u8]| {
         let [a, b, c] = [b[0], b[1], b[2]];
@@ -92,7 +92,7 @@ fn dense(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks_exact(3).flat_map(four).collect()
 }
 
-/// `00nnnnnn` is n + 1 zeros, `01nnnnnn nnnnnnnn` too, `1vvvvvnn` is n + 1 times v + 1.
+/// Decodes the sparse form. `00nnnnnn` and `01nnnnnn nnnnnnnn` mean n + 1 zeros, and `1vvvvvnn` means n + 1 registers of value v + 1.
 fn runs(mut bytes: &[u8]) -> Option<Vec<u8>> {
     let mut all = Vec::with_capacity(REGISTERS);
     while let [first, rest @ ..] = bytes {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The registers `all` as a server keeps them that writes each of them, with a cached count.
+    /// Encodes the registers `all` in the dense form, with a cached count.
     fn written_out(all: &[u8], cached: u64) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &[0; 4], &cached.to_le_bytes()].concat();
         for four in all.chunks_exact(4) {
@@ -129,7 +129,7 @@ mod tests {
         bytes
     }
 
-    /// The same in runs, none longer than `most`.
+    /// Encodes the registers `all` in the sparse form, with runs no longer than `most`.
     fn in_runs(all: &[u8], cached: u64, most: usize) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &[1, 0, 0, 0], &cached.to_le_bytes()].concat();
         let mut rest = all;

@@ -1,8 +1,7 @@
-//! What modules write: opaque, but every piece says what it is (`RDB_MODULE_OPCODE_*`), so that it can be walked
-//! without the module.
+//! Reads module data. It is opaque, but every piece has a type (`RDB_MODULE_OPCODE_*`), so it can be traversed without the module.
 //!
-//! What it means is known of vector sets alone. Of two servers that hold the same, others may write different bytes: some choose at
-//! random, some write down times.
+//! Only vector sets are interpreted. Other modules may write different bytes for equal data, because some make random choices or record
+//! times.
 
 use super::vectorset::VectorSet;
 use super::{Found, tag};
@@ -10,7 +9,7 @@ use crate::digest::{Digest, Sip};
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer, Sink};
 
-/// How a module's type is named in its number: nine characters of six bits each, and ten bits that are its encoding's version.
+/// The alphabet of module type names. A type's id has nine characters of six bits each, and ten bits for its encoding's version.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 enum Stage {
@@ -22,14 +21,14 @@ enum Stage {
     Text,
 }
 
-/// A value of a module, or what it writes beside a key or all keys.
+/// A module's value, its metadata of a key, or its global data.
 pub(crate) struct ModuleData {
     stage: Stage,
     sip: Sip,
     vectors: Option<VectorSet>,
 }
 
-/// A string that goes to both.
+/// Passes a string to two hashes.
 struct Both<'a>(&'a mut Sip, &'a mut Sip);
 
 impl Sink for Both<'_> {
@@ -44,7 +43,7 @@ impl Sink for Both<'_> {
     }
 }
 
-/// The name of a module's type, and the version of its encoding.
+/// Returns the name of a module's type, and the version of its encoding.
 fn module(id: u64) -> (String, u64) {
     let letter = |n: u32| char::from(LETTERS[(id >> (10 + 6 * n) & 63) as usize]);
     ((0..9).rev().map(letter).collect(), id & 1023)
@@ -59,7 +58,7 @@ impl ModuleData {
         }
     }
 
-    /// What a module wrote of a key, behind four bytes that name its class.
+    /// Starts a module's metadata of a key, after the four bytes that name its class.
     pub(crate) fn of_key(class: [u8; 4]) -> ModuleData {
         let mut data = ModuleData {
             stage: Stage::Opcode,
@@ -76,7 +75,7 @@ impl ModuleData {
         }
     }
 
-    /// Reads a string. `true` when it has ended.
+    /// Reads a string. Returns `true` when it has ended.
     fn text(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Result<bool, Fault> {
         let Some(own) = self.vectors.as_mut().and_then(VectorSet::text) else {
             self.vectors = None;
@@ -89,7 +88,7 @@ impl ModuleData {
         Ok(ended)
     }
 
-    /// Reads on. What it is, when it has ended.
+    /// Continues reading. Returns the digests once the data has ended.
     pub(crate) fn advance(
         &mut self,
         lexer: &mut Lexer,

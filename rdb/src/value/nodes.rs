@@ -1,4 +1,4 @@
-//! Lists of nodes (`quicklist.c`): each node a packed list, or since Redis 7.0 one large element as it is.
+//! Reads lists that consist of nodes (`quicklist.c`). A node is a packed list or, since Redis 7.0, one large plain element.
 
 use super::{Found, tag};
 use crate::digest::Sip;
@@ -17,18 +17,18 @@ enum Stage {
 
 /// A list of nodes.
 pub(crate) struct Nodes {
-    /// Nodes are ziplists, and nothing says so in front of each.
+    /// Whether all nodes are ziplists, which have no kind prefix.
     ziplists: bool,
     stage: Stage,
     left: u64,
     sip: Sip,
     count: u64,
-    /// A node contradicts itself.
+    /// Whether a node is inconsistent.
     odd: bool,
 }
 
 impl Nodes {
-    /// As Redis before 7.0 writes them.
+    /// Starts a list in the format before Redis 7.0.
     pub(super) fn ziplists() -> Nodes {
         Nodes {
             ziplists: true,
@@ -40,7 +40,7 @@ impl Nodes {
         }
     }
 
-    /// As Redis 7.0 and later write them.
+    /// Starts a list in the format of Redis 7.0 and later.
     pub(super) fn listpacks() -> Nodes {
         Nodes {
             ziplists: false,
@@ -48,7 +48,7 @@ impl Nodes {
         }
     }
 
-    /// Reads on. What it is, when the value has ended.
+    /// Continues reading. Returns the digests once the value has ended.
     pub(super) fn advance(
         &mut self,
         lexer: &mut Lexer,

@@ -1,4 +1,4 @@
-//! Small values: everything in one string.
+//! Reads small values that are packed into one string.
 
 use super::{Found, of_bag, score_bits, tag, unread};
 use crate::digest::{Bag, Digest, Sip};
@@ -9,7 +9,7 @@ use crate::listpack::{Item, Listpack};
 use crate::ziplist::Ziplist;
 use crate::zipmap;
 
-/// What the string is.
+/// The type and encoding of the string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     ListZiplist,
@@ -20,8 +20,7 @@ pub(super) enum Form {
     HashZipmap,
     HashZiplist,
     HashListpack,
-    /// Field, value and expiry (0: none) of each. The least expiry may stand in front of the string; it follows
-    /// from the others.
+    /// Field, value and expiry (0: none) of each element. With `least`, the earliest expiry precedes the string. It is redundant.
     HashListpackTimes {
         least: bool,
     },
@@ -39,7 +38,7 @@ impl Packed {
         Packed { form, least_to_come }
     }
 
-    /// Reads on. What it is, when the value has ended.
+    /// Continues reading. Returns the digests once the value has ended.
     pub(super) fn advance(
         &mut self,
         lexer: &mut Lexer,

@@ -1,24 +1,27 @@
-//! Streams.
+//! Reads streams.
 //!
-//! What counts: entries in order, as id, fields and values, however they are cut into nodes; length, last id,
-//! first id, highest deleted id, and how many were ever added; groups with their last id, their pending entries,
-//! and the consumer of each.
+//! The digest covers:
+//! - the entries in order, each with its id, fields and values, however they are divided into nodes;
+//! - the length, last id, first id, highest deleted id, and the number of entries ever added;
+//! - the consumer groups, each with its last id, its pending entries and their consumers.
 //!
-//! A master does not replicate all changes of a group: its count of entries read (before Redis 7.4), the time and count of a delivery when a
-//! consumer reads its history, and a consumer that got nothing. A former master differs from its replicas in these, and is healthy. So they
-//! count in the digest of the written value, but not in its meaning.
+//! A master does not replicate all changes of a group: its count of entries read (before Redis 7.4), the time and count of a delivery when
+//! a consumer reads its history, and a consumer that got nothing. A healthy former master differs from its replicas in these. So they count
+//! in the digest of the written value, but not in its meaning.
 //!
-//! What does not: deleted entries; when a consumer was last seen or active, which a replica sets by its own clock; and what Redis 8.6
-//! keeps in order to recognise a message that comes twice: for how long and how many it does is a server's own setting where nobody said
-//! so, and the ids are forgotten by its own clock.
+//! Both digests ignore:
+//! - deleted entries;
+//! - when a consumer was last seen or active, which a replica sets by its own clock;
+//! - the state with which Redis 8.6 detects duplicate messages. Its duration and size default to each server's own settings, and the ids
+//!   expire by that server's clock.
 //!
-//! Redis 8.8 also lists the entries that `XNACK` has released. They count as pending entries without a consumer, and their order does not.
+//! Redis 8.8 also lists the entries that `XNACK` has released. They count as pending entries without a consumer, and their order is
+//! ignored.
 //!
-//! What is said twice need not agree: streams that a release candidate of old wrote have another length than entries, and every server
-//! loads them. The length counts as it is said, since XLEN answers with it.
+//! The stored length need not match the entries. An old release candidate wrote such streams, and every server loads them. The stored
+//! length counts, because XLEN returns it.
 //!
-//! A stream of Redis before 7.0 says neither first id, highest deleted id nor counts, so it never equals one of a
-//! later server.
+//! A stream from before Redis 7.0 has no first id, highest deleted id or counts, so it never equals a stream of a later server.
 
 use super::{Found, tag};
 use crate::digest::{Bag, Digest, Sip};
@@ -66,7 +69,7 @@ pub(crate) struct Stream {
     stage: Stage,
     sip: Sip,
     node: Id,
-    /// A node contradicts itself.
+    /// Whether a node is inconsistent.
     odd: bool,
     nodes_left: u64,
     groups_left: u64,
@@ -83,12 +86,12 @@ pub(crate) struct Stream {
     consumer_owned: Bag,
 }
 
-/// A group that is being read.
+/// A consumer group that is being read.
 struct Group {
     sip: Sip,
     pending: Bag,
     consumers: Bag,
-    /// The name and the last id.
+    /// The hash of the name and the last id.
     replicated: Sip,
     pending_ids: Bag,
     /// The consumers that have pending entries.
@@ -138,17 +141,17 @@ impl Stream {
         }
     }
 
-    /// Length, last id; since Redis 7.0 first id, highest deleted id, entries added.
+    /// Returns how many numbers follow the nodes: length and last id, and since Redis 7.0 first id, highest deleted id and entries added.
     fn numbers(&self) -> usize {
         if self.version == 1 { 3 } else { 8 }
     }
 
-    /// Last id; since Redis 7.0 entries read.
+    /// Returns how many numbers follow a group's name: last id, and since Redis 7.0 entries read.
     fn group_numbers(&self) -> usize {
         if self.version == 1 { 2 } else { 3 }
     }
 
-    /// Reads on. What it is, when the value has ended.
+    /// Continues reading. Returns the digests once the value has ended.
     pub(super) fn advance(
         &mut self,
         lexer: &mut Lexer,
@@ -202,7 +205,7 @@ impl Stream {
         }
     }
 
-    /// Reads one primitive. What comes next, or `None` if it was cut.
+    /// Reads one primitive. Returns the next stage, or `None` if it needs more input.
     fn step(
         &mut self,
         stage: Stage,
@@ -381,7 +384,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Reads an entry behind its flags.
+    /// Reads the part of an entry that follows its flags.
     fn take_entry(&mut self, flags: i64, names: &[Item<'_>], items: &mut Listpack<'_>) -> Result<(), Fault> {
         let (deleted, same_fields) = match flags {
             0..=3 => (flags & 1 != 0, flags & 2 != 0),
@@ -395,7 +398,7 @@ impl Stream {
         } else {
             number(items)?
         };
-        // A deleted entry is read into a hash that nobody asks for.
+        // A deleted entry is read into a hash that is discarded.
         let mut unused = Sip::new(tag::STREAM);
         let sip = if deleted { &mut unused } else { &mut self.sip };
         sip.number(id.0);

@@ -1,17 +1,20 @@
-//! Vector sets (Redis 8.0 and later), which are of a module that comes with the server.
+//! Reads vector sets (Redis 8.0 and later), which belong to a module that ships with the server.
 //!
-//! What counts: dimension, quantization, links that a node may have, the projection; and of each element its name, its vector as the
-//! server keeps it, and its attributes. What does not: the graph that finds them. Chance decides its levels and so its links, on each
-//! server anew.
+//! The digest covers the dimension, the quantization, the maximum links per node and the projection. It also covers each element's name,
+//! stored vector and attributes. It ignores the search graph, because each server chooses the graph's levels, and so its links, at random.
 //!
-//! In the file: dimension, elements, quantization and links, flags (1: a projection, 2: attributes); the projection's input dimension and
-//! matrix; of each element name, attributes, vector, and a counted list of numbers. The last of those is the vector's length and range,
-//! those before it are the graph's. Only vectors of bytes have a range: what is there for others is whatever the server's memory held.
+//! The file has, in order:
+//! - the dimension, the number of elements, the quantization and links, and flags (1: a projection, 2: attributes);
+//! - the projection's input dimension and matrix;
+//! - for each element, its name, attributes, vector, and a counted list of numbers.
+//!
+//! The last number of that list holds the vector's length and range, and the others describe the graph. Only vectors of bytes have a range.
+//! For other vectors, that field holds whatever was in the server's memory.
 
 use super::tag;
 use crate::digest::{Bag, Digest, Sip};
 
-/// What comes next.
+/// The next expected field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Dimension,
@@ -29,26 +32,26 @@ enum Next {
 
 const PROJECTED: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;
-/// Links that a node may have, where the file does not say.
+/// The maximum links per node, if the file gives none.
 const LINKS: u64 = 16;
 /// The quantization to bytes.
 const BYTES: u64 = 1;
 
-/// A vector set whose numbers and strings go by.
+/// A vector set that is being read, one number or string at a time.
 pub(super) struct VectorSet {
     next: Next,
     flags: u64,
     /// Whether vectors have a range.
     is_ranged: bool,
     left: u64,
-    /// What is said of all elements.
+    /// The hash of the fields that apply to all elements.
     head: Sip,
     element: Sip,
     elements: Bag,
 }
 
 impl VectorSet {
-    /// What a module calls itself and its encoding, if it is this one.
+    /// The module's type name and encoding version.
     pub(super) const MODULE: (&str, u64) = ("vectorset", 0);
 
     pub(super) fn new() -> VectorSet {
@@ -63,7 +66,7 @@ impl VectorSet {
         }
     }
 
-    /// Takes a number. `None` when there can't be one.
+    /// Consumes a number. Returns `None` if no number is expected.
     pub(super) fn number(&mut self, n: u64) -> Option<()> {
         self.next = match self.next {
             Next::Dimension => {
@@ -111,7 +114,7 @@ impl VectorSet {
         Some(())
     }
 
-    /// Where the bytes of the next string go. `None` when there can't be one.
+    /// Returns the hash that receives the next string, or `None` if no string is expected.
     pub(super) fn text(&mut self) -> Option<&mut Sip> {
         match self.next {
             Next::Projection => Some(&mut self.head),
@@ -120,12 +123,12 @@ impl VectorSet {
         }
     }
 
-    /// The string has ended.
+    /// Advances to the next field after a string has ended.
     pub(super) fn text_ended(&mut self) {
         self.next = match self.next {
             Next::Projection => Next::Name,
             Next::Name if self.flags & HAS_ATTRIBUTES == 0 => {
-                // None are as good as empty ones.
+                // Absent attributes equal empty ones.
                 self.element.str(b"");
                 Next::Vector
             }
@@ -135,7 +138,7 @@ impl VectorSet {
         };
     }
 
-    /// The digest, if all of it went by.
+    /// Returns the digest, if the whole set was read.
     pub(super) fn finish(&self) -> Option<Digest> {
         if self.next != Next::Name || self.left > 0 {
             return None;

@@ -1,4 +1,4 @@
-//! What masters and replicas say before the stream, and what a server says about itself.
+//! Fuzzes both sides of the replication handshake, and the INFO parser.
 
 use super::Cut;
 use crate::info::{fence_of, parse_info, parse_replication, parse_server};
@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use redoubt_types::limits::{HANDSHAKE_REQUEST_BYTES_MAX, LINE_BYTES_MAX};
 use redoubt_types::{Offset, ReplId};
 
-/// Bytes of either side. The first says whose.
+/// Runs one input. Its first byte selects the parser.
 pub(super) fn run(input: &[u8]) {
     let Some((whose, input)) = input.split_first() else {
         return;
@@ -20,7 +20,7 @@ pub(super) fn run(input: &[u8]) {
         return;
     };
     let whole = [cut.bytes.as_slice()];
-    // A line of spaces that is too large is so only while it is not whole, and nothing else is.
+    // An oversized line of spaces is refused only while it is incomplete. Only in that case does the split affect the result.
     let is_small = cut.bytes.len() <= HANDSHAKE_REQUEST_BYTES_MAX;
     match whose % 4 {
         0 | 2 if !is_small => {
@@ -34,7 +34,7 @@ pub(super) fn run(input: &[u8]) {
     }
 }
 
-/// A replica's requests: what it asked for, what it was answered, and what is left for who reads on.
+/// Parses a replica's requests. Returns its PSYNC request, the replies to it, and the unconsumed input.
 fn master<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> Option<(Option<PsyncRequest>, BytesMut, Option<BytesMut>)> {
@@ -51,7 +51,7 @@ fn master<'a>(
     Some((asked, out, rest))
 }
 
-/// A master's answers: what came of them, what was asked, and what of the stream is there.
+/// Parses a master's replies. Returns the outcome, the requests that were sent, and the beginning of the stream.
 fn replica<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> (Option<Option<HandshakeOutcome>>, BytesMut, Option<BytesMut>) {
@@ -84,7 +84,7 @@ fn replica<'a>(
     (Some(outcome), out, rest)
 }
 
-/// A fed replica's acknowledgements, and whether an error follows.
+/// Returns a replica's acknowledgements, and whether an error follows.
 fn acks<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Ack>, bool) {
     let (mut acks, mut input, mut told) = (ReplicaAcks::new(), BytesMut::new(), Vec::new());
     for piece in pieces {
@@ -108,7 +108,7 @@ fn info(bytes: &[u8]) {
     {
         assert!(second.get() < i64::MAX as u64);
     }
-    // A fence is what names role, replid and offset, and nothing else is.
+    // A reply counts as a barrier's answer if and only if it names role, replid and offset.
     let is_fence = matches!(
         fence_of(&Value::Bulk(bytes.to_vec().into())),
         crate::info::FenceAnswer::Master { .. } | crate::info::FenceAnswer::NotMaster

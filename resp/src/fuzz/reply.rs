@@ -1,16 +1,16 @@
-//! What servers answer.
+//! Fuzzes the parsers of server replies.
 
 use super::{Cut, plain_number, seed};
 use crate::reply::{FrameEnd, ReplyError, ReplyRewriter, ReplyScanner, parse_frame};
 use bytes::{Bytes, BytesMut};
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
 
-/// What markers of the target begin with.
+/// The prefix of this target's markers.
 const PREFIX: &str = "FZ-";
-/// Frames that are decoded at most, bytes: those that the proxy reads are small.
+/// The maximum size of a frame that is decoded. The proxy decodes only small frames.
 const DECODED_BYTES_MAX: usize = 20_000;
 
-/// Bytes of a server.
+/// Runs one input as the bytes from a server.
 pub(super) fn run(input: &[u8]) {
     let Some(cut) = Cut::of(input) else {
         return;
@@ -18,7 +18,7 @@ pub(super) fn run(input: &[u8]) {
     let whole = scan([cut.bytes.as_slice()]);
     assert_eq!(scan(cut.pieces()), whole, "the cutting is seen");
     let (ends, error) = whole;
-    // How deep is too deep is the scanner's to say.
+    // The reference parser has no depth limit.
     if error != Some(ReplyError::TooDeep) {
         let (simple, fails) = simply(&cut.bytes);
         assert_eq!((&ends, error.is_some()), (&simple, fails), "{error:?}");
@@ -35,7 +35,7 @@ pub(super) fn run(input: &[u8]) {
         }
         start = frame.end;
     }
-    // Nothing is about a marker of which nobody knows.
+    // Without replacements, the rewriter must change nothing.
     let (copy, told, failed) = rewrite(cut.pieces(), |_| None);
     assert_eq!((&told, failed), (&ends, error.is_some()));
     assert!(cut.bytes.starts_with(&copy) && copy.len() >= start);
@@ -75,11 +75,11 @@ fn rewrite<'a>(
         let before = out.len();
         let done = rewriter.rewrite(piece, &mut out, &mut instead, |f| ends.push(f));
         if done.is_err() {
-            // How much of what lies before an error was copied depends on the cutting, but no frame does.
+            // The split affects how many bytes were copied before an error, but not which frames were.
             out.truncate(ends.last().map_or(0, |f| f.end));
             return (out.to_vec(), ends, true);
         }
-        // What it holds back is a line's beginning, and what it puts in its place no longer than that allows.
+        // The rewriter holds back only a line's beginning, which also bounds the size of a replacement.
         assert!(out.len() - before <= piece.len() + 4 * 128);
     }
     if rewriter.at_boundary() {
@@ -89,10 +89,10 @@ fn rewrite<'a>(
     (out.to_vec(), ends, false)
 }
 
-/// Where the top-level frames of `bytes` end, and whether an error follows.
+/// The reference parser. Returns where the top-level frames of `bytes` end, and whether an error follows.
 fn simply(bytes: &[u8]) -> (Ends, bool) {
     let (mut ends, mut at) = (Vec::new(), 0);
-    // Values that are missing, with whether they are an attribute's.
+    // For each open aggregate: the number of missing values, and whether it is an attribute.
     let (mut open, mut kind) = (Vec::<(u64, bool)>::new(), b' ');
     while at < bytes.len() {
         let first = bytes[at];
@@ -107,7 +107,7 @@ fn simply(bytes: &[u8]) -> (Ends, bool) {
         at += header.len;
         match header.values {
             Some((0, false)) | None => {
-                // A value ended, and so may those that it is the last of.
+                // A value ended, which may also complete the aggregates around it.
                 let top = loop {
                     match open.last_mut() {
                         None => break true,
@@ -135,10 +135,10 @@ fn simply(bytes: &[u8]) -> (Ends, bool) {
     (ends, false)
 }
 
-/// A value's beginning: all of it, or the header of an aggregate.
+/// A whole simple value, or the header of an aggregate.
 struct Header {
     len: usize,
-    /// How many values follow, and whether they are an attribute's; `None` for what is no aggregate.
+    /// How many values follow, and whether they belong to an attribute. `None` if this is not an aggregate.
     values: Option<(u64, bool)>,
 }
 

@@ -1,4 +1,4 @@
-//! What clients send.
+//! Fuzzes the scanner of client requests.
 
 use super::{Cut, seed};
 use crate::request::{RequestError, RequestEvent, RequestScanner, split_line};
@@ -9,7 +9,7 @@ use redoubt_types::limits::{
     REQUEST_HOLD_BYTES_MAX, RESP_ELEMENTS_MAX,
 };
 
-/// A command as the scanner tells of it.
+/// A command as the scanner reports it.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Seen {
     args: Vec<Vec<u8>>,
@@ -18,7 +18,7 @@ struct Seen {
     ended: bool,
 }
 
-/// Bytes of a client.
+/// Runs one input as the bytes from a client.
 pub(super) fn run(input: &[u8]) {
     let Some(cut) = Cut::of(input) else {
         return;
@@ -37,7 +37,7 @@ pub(super) fn run(input: &[u8]) {
     for (command, (args, raw)) in ended.iter().zip(simple) {
         assert!(command.body == raw);
         assert_eq!(command.arg_count, args.len());
-        // Of a large command only what lies in its beginning is shown.
+        // For a large command, the scanner shows only the arguments at its beginning.
         for (shown, arg) in command.args.iter().zip(&args) {
             assert!(*shown == arg[..arg.len().min(REQUEST_HEAD_ARG_BYTES_MAX)]);
         }
@@ -47,7 +47,7 @@ pub(super) fn run(input: &[u8]) {
     }
 }
 
-/// A whole command gives itself when it is read again, and an array is what its arguments are encoded to.
+/// Checks that scanning a whole command again gives the same result, and that encoding an array's arguments reproduces its bytes.
 fn read_again(command: &Seen) {
     let (again, error) = scan([command.body.as_slice()]);
     assert!(error.is_none() && again.len() == 1 && again[0] == *command);
@@ -100,7 +100,7 @@ fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Seen>, Option<Re
 
 type Command<'a> = (Vec<Vec<u8>>, &'a [u8]);
 
-/// The whole commands of `bytes`, and whether an error follows.
+/// The reference parser. Returns the whole commands of `bytes`, and whether an error follows.
 fn simply(bytes: &[u8]) -> (Vec<Command<'_>>, bool) {
     let (mut found, mut at) = (Vec::new(), 0);
     loop {
@@ -120,7 +120,7 @@ fn simply(bytes: &[u8]) -> (Vec<Command<'_>>, bool) {
 /// A command's arguments, and its length.
 type Whole = (Vec<Vec<u8>>, usize);
 
-/// The command at the front and its length; `None` when more bytes are needed.
+/// Parses the first command. Returns `None` if more bytes are needed.
 fn one(bytes: &[u8]) -> Result<Option<Whole>, ()> {
     match bytes.first() {
         None => return Ok(None),
@@ -161,7 +161,7 @@ fn one(bytes: &[u8]) -> Result<Option<Whole>, ()> {
     Ok(Some((args, at)))
 }
 
-/// The number behind the first byte, and the header's length.
+/// Returns the number that follows the first byte, and the header's length.
 fn number(bytes: &[u8]) -> Result<Option<(i64, usize)>, ()> {
     let near = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
     let Some(cr) = near.iter().position(|b| *b == b'\r') else {
@@ -186,7 +186,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     vec![
         seed("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\r\n\r\n*1\r\n$4\r\nPING\r\n*0\r\n*-1\r\n\r\n"),
         seed("PING\r\nSET \"a \\x41\" 'b\\''\n  \r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"),
-        // One that is larger than what is held: 80,000 bytes, and what lies behind it.
+        // A command of 80,000 bytes, which exceeds the buffer limit, and another after it.
         seed(b"*4\r\n$3\r\nSET\r\n$5\r\nlarge\r\n$80000\r\n\xf5\xa0v\r\n$2\r\nNX\r\n*1\r\n$4\r\nPING\r\n"),
         seed(b"*1\r\n$80000\r\n\xf5\xa0v\rx"),
         // Lines that do not end.

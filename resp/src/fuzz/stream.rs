@@ -1,11 +1,11 @@
-//! What a master sends its replicas.
+//! Fuzzes the scanner of the replication stream.
 
 use super::{Cut, seed};
 use crate::stream::{StreamError, StreamScanner, commands, encode_command};
 use bytes::BytesMut;
 use redoubt_types::Db;
 
-/// Bytes of a master.
+/// Runs one input as the bytes from a master.
 pub(super) fn run(input: &[u8]) {
     let Some(cut) = Cut::of(input) else {
         return;
@@ -17,7 +17,7 @@ pub(super) fn run(input: &[u8]) {
     assert_eq!((&ends, error.is_some()), (&simple, fails), "{error:?}");
     let (mut start, mut db) = (0, Db::default());
     for (end, behind) in ends {
-        // Each group by itself is one, and its commands are what their arguments are encoded to.
+        // Each transaction must also scan as one on its own, and encoding its commands must reproduce its bytes.
         let group = &cut.bytes[start..end];
         let mut scanner = StreamScanner::with_db(db);
         let mut found = Vec::new();
@@ -46,13 +46,13 @@ fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Ends, Option<StreamE
             return (ends, Some(e));
         }
         base += piece.len();
-        // What is known of the last group is what the last one told.
+        // The scanner's database must be the one that the last transaction reported.
         assert_eq!(scanner.db(), ends.last().map_or(Db::default(), |(_, db)| *db));
     }
     (ends, None)
 }
 
-/// Where the groups of `bytes` end, and whether an error follows.
+/// The reference parser. Returns where the transactions of `bytes` end, and whether an error follows.
 fn simply(bytes: &[u8]) -> (Ends, bool) {
     let (mut ends, mut at) = (Vec::new(), 0);
     let (mut in_multi, mut db) = (false, Db::default());
@@ -90,7 +90,7 @@ fn simply(bytes: &[u8]) -> (Ends, bool) {
             ends.push((at, db));
         }
     }
-    // Of one that is not complete as much is judged as is there.
+    // Check the available part of an incomplete command.
     let mut scanner = StreamScanner::default();
     let begun = if in_multi {
         &b"*1\r\n$5\r\nMULTI\r\n"[..]

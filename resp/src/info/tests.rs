@@ -86,7 +86,7 @@ fn h09_only_role_replid_and_offset_together_are_a_fence() {
             "{to:?}"
         );
     }
-    // ROLE carries no replid, so it is no fence.
+    // ROLE carries no replid, so it can't serve as a barrier.
     let role = Value::Array(vec![bulk("master"), Value::Int(303), Value::Array(Vec::new())]);
     assert_eq!(fence_of(&role), FenceAnswer::Malformed);
     assert_eq!(fence_of(&bulk(REPLICA)), FenceAnswer::NotMaster);

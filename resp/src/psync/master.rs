@@ -1,4 +1,4 @@
-//! The master's side: what a stock replica asks before the stream, and what it acknowledges on it.
+//! The master's side of PSYNC. It answers a stock replica's handshake, and parses its acknowledgements.
 
 use super::PsyncAsk;
 use crate::number::signed;
@@ -8,39 +8,39 @@ use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_types::limits::HANDSHAKE_REQUEST_BYTES_MAX;
 use redoubt_types::{Offset, ReplId};
 
-/// Why a replica's connection must be closed.
+/// The reason that a replica's connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
-    /// Its bytes are no requests.
+    /// The replica's bytes are not valid requests.
     #[error("a replica sent no request: {0}")]
     Protocol(#[from] RequestError),
     /// A request is larger than [`HANDSHAKE_REQUEST_BYTES_MAX`].
     #[error("a replica sent a request of more than {HANDSHAKE_REQUEST_BYTES_MAX} bytes")]
     TooLarge,
-    /// On the stream's link it sent something else than REPLCONF.
+    /// The replica sent a command other than REPLCONF while it received the stream.
     #[error("a replica sent something else than REPLCONF while it is fed")]
     Unexpected,
 }
 
-/// What a replica asked for and said about itself.
+/// A replica's PSYNC request, and the details that it announced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PsyncRequest {
-    /// From where.
+    /// The position from which it wants to continue.
     pub ask: PsyncAsk,
-    /// It can take an RDB of unknown length (`capa eof`).
+    /// Whether it accepts an RDB of unknown length (`capa eof`).
     pub eof: bool,
-    /// It can take another replid with `+CONTINUE` (`capa psync2`).
+    /// Whether it accepts another replid with `+CONTINUE` (`capa psync2`).
     pub psync2: bool,
     /// The port that it announces.
     pub port: Option<u16>,
-    /// The address that it announces, if another than it connects from.
+    /// The address that it announces, if that differs from its source address.
     pub ip: Option<String>,
     /// The version that it announces; Redis announces none.
     pub version: Option<String>,
 }
 
-/// Answers a connecting replica until it sends PSYNC. Newlines may be sent to it before that is answered;
-/// afterwards nothing but the stream (H15).
+/// Answers a connecting replica until it sends PSYNC. The caller may send newlines before it answers PSYNC, but only the stream afterwards
+/// (H15).
 #[derive(Debug, Default)]
 pub struct MasterHandshake {
     requests: RequestScanner,
@@ -65,13 +65,13 @@ impl std::fmt::Debug for Password {
 }
 
 impl MasterHandshake {
-    /// A handshake before the replica's first byte.
+    /// Starts a handshake.
     pub fn new() -> Self {
         MasterHandshake::default()
     }
 
-    /// The same for a port with a password. It answers `NOAUTH` to a PING before AUTH, as a stock master does. The caller checks the
-    /// password with [`MasterHandshake::has_shown`] before it answers PSYNC.
+    /// Starts a handshake for a port with a password. It answers `NOAUTH` to a PING before AUTH, as a stock master does. The caller checks
+    /// the password with [`MasterHandshake::has_shown`] before it answers PSYNC.
     pub fn expecting_auth() -> Self {
         MasterHandshake {
             expects_auth: true,
@@ -79,11 +79,11 @@ impl MasterHandshake {
         }
     }
 
-    /// Takes requests off the front of `input`, appends their answers to `out`, and returns what the replica
-    /// asked for when it sends PSYNC. What is behind that stays in `input`, for [`ReplicaAcks`].
+    /// Consumes requests from `input` and appends their replies to `out`. Returns the PSYNC request once it arrives. Later bytes stay in
+    /// `input` for [`ReplicaAcks`].
     ///
     /// # Errors
-    /// When the replica's bytes can't be read on; what is in `out` should be sent before closing.
+    /// When a request is malformed or too large. The caller should send `out` before it closes the connection.
     pub fn feed(
         &mut self,
         input: &mut BytesMut,
@@ -141,8 +141,8 @@ impl MasterHandshake {
         None
     }
 
-    /// REPLCONF's pairs of option and value, as a stock master takes them: an error at the first unknown one,
-    /// which every supported replica goes on after.
+    /// Applies REPLCONF's pairs of option and value. Like a stock master, it fails at the first unknown option. Every supported replica
+    /// continues after that error.
     fn configure(&mut self, args: &[Bytes]) -> Result<(), &'static [u8]> {
         if args.is_empty() || args.len() % 2 == 1 {
             return Err(b"-ERR syntax error\r\n");
@@ -158,7 +158,7 @@ impl MasterHandshake {
                 b"version" => self.version = text(),
                 b"capa" if pair[1].eq_ignore_ascii_case(b"eof") => self.eof = true,
                 b"capa" if pair[1].eq_ignore_ascii_case(b"psync2") => self.psync2 = true,
-                // Capabilities that are not known are not used.
+                // Ignore unknown capabilities.
                 b"capa" => {}
                 _ => return Err(b"-ERR Unrecognized REPLCONF option\r\n"),
             }
@@ -169,18 +169,18 @@ impl MasterHandshake {
 
 fn parse_psync(args: &[Bytes]) -> Result<PsyncAsk, &'static [u8]> {
     let [replid, number] = args else {
-        // A third argument is FAILOVER's: a master hands its role to the one that it asks.
+        // A third argument belongs to FAILOVER, with which a master hands its role to the receiver.
         return Err(b"-ERR PSYNC takes a replication id and an offset here\r\n");
     };
     let number = signed(number).ok_or(&b"-ERR value is not an integer or out of range\r\n"[..])?;
-    // `? -1`, or what no history can be: it is asked for everything, as a stock master would have it.
+    // Like a stock master, treat `? -1` and any invalid position as a request for a full sync.
     Ok(match (ReplId::parse(replid), Offset::from_psync(number)) {
         (Ok(replid), Some(held)) => PsyncAsk::Partial { replid, held },
         _ => PsyncAsk::Full,
     })
 }
 
-/// The next whole request's arguments.
+/// Returns the arguments of the next whole request.
 fn next_request(
     requests: &mut RequestScanner,
     head: &mut Option<RequestHead>,
@@ -204,7 +204,7 @@ fn next_request(
     Ok(None)
 }
 
-/// A head shows the first few arguments only, and some replicas list more capabilities than that.
+/// Returns all arguments of a request. A head has only the first few, and some replicas list more capabilities.
 fn all_args(head: Vec<Bytes>, raw: &Bytes) -> Vec<Bytes> {
     match stream::commands(raw).next() {
         Some(Ok(command)) => command.args.iter().map(|arg| raw.slice_ref(arg)).collect(),
@@ -212,16 +212,16 @@ fn all_args(head: Vec<Bytes>, raw: &Bytes) -> Vec<Bytes> {
     }
 }
 
-/// What a replica acknowledges.
+/// A replica's acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// It has applied the stream up to here.
+    /// The offset up to which it has applied the stream.
     pub offset: Offset,
-    /// It has made it durable in its AOF up to here, if it says so (7.2 and later, with an AOF).
+    /// The offset up to which its AOF is durable, if it reports that (7.2 and later, with an AOF).
     pub durable: Option<Offset>,
 }
 
-/// Reads what a replica sends while it is fed: acknowledgements, and newlines while it is loading.
+/// Parses a replica's input during the stream: acknowledgements, and newlines while it is loading.
 #[derive(Debug, Default)]
 pub struct ReplicaAcks {
     requests: RequestScanner,
@@ -229,15 +229,15 @@ pub struct ReplicaAcks {
 }
 
 impl ReplicaAcks {
-    /// A reader behind a PSYNC's last byte.
+    /// Creates a parser for the bytes after PSYNC.
     pub fn new() -> Self {
         ReplicaAcks::default()
     }
 
-    /// Takes requests off the front of `input` and reports every acknowledgement in order.
+    /// Consumes requests from `input`, and reports every acknowledgement in order.
     ///
     /// # Errors
-    /// When the replica sends anything but REPLCONF.
+    /// When the replica sends anything other than REPLCONF.
     pub fn feed(&mut self, input: &mut BytesMut, mut on_ack: impl FnMut(Ack)) -> Result<(), HandshakeError> {
         while let Some(args) = next_request(&mut self.requests, &mut self.head, input)? {
             if !args

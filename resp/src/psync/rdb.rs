@@ -1,10 +1,10 @@
 //! The empty RDB: the base of a journal that begins at offset 0.
 
-/// Version 9 is read by every server from Redis 5 and Valkey 7.2 on, whatever it writes itself.
+/// Every server from Redis 5 and Valkey 7.2 on reads version 9, whichever version it writes.
 const HEAD: &[u8; 10] = b"REDIS0009\xff";
 
-/// An RDB without keys and functions: magic, version 9, end mark, CRC-64 (little-endian). It has no
-/// `repl-stream-db`, so the stream behind it begins with database 0 selected.
+/// Returns an RDB without keys or functions: magic, version 9, end mark and CRC-64 (little-endian). It has no `repl-stream-db`, so the
+/// stream after it begins with database 0 selected.
 pub fn empty_rdb() -> &'static [u8] {
     const RDB: [u8; 18] = {
         let mut rdb = [0; 18];
@@ -23,8 +23,8 @@ pub fn empty_rdb() -> &'static [u8] {
     &RDB
 }
 
-/// Redis' CRC-64 (Jones: polynomial 0xad93d23594c935a9, reflected, initial value and final xor 0) of `bytes`
-/// behind those whose CRC is `crc`. Bit by bit: for small things only.
+/// Continues the checksum `crc` over `bytes`. This is Redis' CRC-64 (Jones: polynomial 0xad93d23594c935a9, reflected, initial value and
+/// final xor 0). It works bit by bit, so use it only for small inputs.
 pub const fn crc64(mut crc: u64, bytes: &[u8]) -> u64 {
     /// The polynomial with its bits reversed.
     const POLY: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();

@@ -1,4 +1,4 @@
-//! The replica's side: what capture says to a stock master so that it sends its stream.
+//! The replica's side of PSYNC. Capture uses it to request a stock master's stream.
 
 use crate::number::unsigned;
 use crate::stream::encode_command;
@@ -6,10 +6,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use redoubt_types::limits::LINE_BYTES_MAX;
 use redoubt_types::{Offset, ReplId};
 
-/// How to log in to the master.
+/// The credentials for the master.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth {
-    /// The user, or the default one.
+    /// The user, or `None` for the default user.
     pub user: Option<String>,
     /// The password.
     pub password: String,
@@ -23,52 +23,51 @@ impl std::fmt::Debug for Auth {
     }
 }
 
-/// What the replica says about itself.
+/// The details that the replica announces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaIdentity {
-    /// How to log in, if the master wants it.
+    /// The credentials, if the master requires them.
     pub auth: Option<Auth>,
     /// The port that the master shows in INFO and ROLE.
     pub listening_port: u16,
-    /// The version that it announces, if any: a Valkey since 9.1 chooses by it what it writes. Masters that know no
-    /// such announcement refuse it, which means nothing.
+    /// The version to announce, if any. Valkey 9.1 and later choose their output by it. Other masters refuse the option, which is harmless.
     pub version: Option<String>,
-    /// Whether it wants the data set alone, and no stream behind it: the master keeps none for it meanwhile, and closes the connection then.
+    /// Whether to request only the dataset. The master then buffers no stream for the replica, and closes the connection after the RDB.
     pub rdb_only: bool,
 }
 
-/// How the handshake ended. The bytes behind the answer stay in the input: they are the stream's.
+/// The result of the handshake. The bytes after the master's reply belong to the stream, and stay in the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandshakeOutcome {
-    /// The stream goes on from the byte that was asked for.
+    /// The stream continues from the requested byte.
     Continue {
-        /// The master's replid; `None` when it said a bare `+CONTINUE`: the one that was asked for.
+        /// The master's replid. `None` after a bare `+CONTINUE`, which means the requested replid.
         replid: Option<ReplId>,
     },
-    /// The master can't continue and is about to send its whole data set, which capture never accepts: close.
+    /// The master can't continue, and is about to send its whole dataset. Capture never accepts that, and closes the connection.
     FullResync {
         /// The master's replid.
         replid: ReplId,
-        /// The offset that its data set would have.
+        /// The offset of its dataset.
         offset: Offset,
     },
-    /// The master can't answer now (it is loading, busy, or not connected itself): close and try again.
+    /// The master can't answer now: it is loading, busy, or not connected to its own master. Close the connection and try again.
     Retry(String),
-    /// The master says no: the text of its error.
+    /// The master refused, with this error text.
     Refused(String),
 }
 
-/// A master's answer that can't be understood: close.
+/// A reply from the master that can't be understood. The connection must be closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the master answered {step} with {}", .line.escape_ascii())]
 pub struct MasterAnswerError {
-    /// What was asked.
+    /// The request that was answered.
     pub step: &'static str,
-    /// The answer's beginning.
+    /// The beginning of the reply.
     pub line: Bytes,
 }
 
-/// Steps, in order; each is sent when the one before was answered.
+/// The steps in order. Each is sent after the previous one was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Ping,
@@ -81,7 +80,7 @@ enum Step {
     Done,
 }
 
-/// Asks a stock master for its stream from one offset on.
+/// Requests a stock master's stream from one offset on.
 #[derive(Clone, Debug)]
 pub struct ReplicaHandshake {
     identity: ReplicaIdentity,
@@ -91,7 +90,7 @@ pub struct ReplicaHandshake {
 }
 
 impl ReplicaHandshake {
-    /// A handshake that asks for everything of `replid` behind `held`, and appends its first request to `out`.
+    /// Starts a handshake that requests the stream of `replid` after `held`, and appends the first request to `out`.
     pub fn start(identity: ReplicaIdentity, replid: ReplId, held: Offset, out: &mut BytesMut) -> Self {
         let handshake = ReplicaHandshake {
             identity,
@@ -103,11 +102,11 @@ impl ReplicaHandshake {
         handshake
     }
 
-    /// Takes answers off the front of `input` and appends the next request to `out`. Returns the outcome when
-    /// there is one; `feed` must not be called after that.
+    /// Consumes replies from `input` and appends the next request to `out`. Returns the outcome once it is known. `feed` must not be called
+    /// after that.
     ///
     /// # Errors
-    /// When an answer can't be understood.
+    /// When a reply can't be understood.
     pub fn feed(
         &mut self,
         input: &mut BytesMut,
@@ -135,8 +134,8 @@ impl ReplicaHandshake {
         Ok(None)
     }
 
-    /// Whether PSYNC was sent and not answered yet. A master that can continue answers at once; one that
-    /// sends newlines instead has put a full sync off (for its diskless delay, or while it forks for another).
+    /// Whether PSYNC was sent and not yet answered. A master that can continue answers at once. A master that sends newlines instead has
+    /// postponed a full sync, for its diskless delay or while it forks for another one.
     pub fn awaits_psync(&self) -> bool {
         self.step == Step::Psync
     }
@@ -171,7 +170,7 @@ impl ReplicaHandshake {
         }
     }
 
-    /// The next answer's line, without its CR LF. A master sends newlines to keep a waiting replica alive.
+    /// Takes the next reply's line, without its CR LF. It skips the newlines that a master sends to keep a waiting replica alive.
     fn take_line(&self, input: &mut BytesMut) -> Result<Option<Bytes>, MasterAnswerError> {
         let alive = input.iter().take_while(|b| **b == b'\n').count();
         input.advance(alive);
@@ -204,14 +203,14 @@ impl ReplicaHandshake {
         }
     }
 
-    /// What an answer means at this step; `None` to go on.
+    /// Interprets a reply at the current step. Returns `None` if the handshake continues.
     fn judge(&self, line: &Bytes) -> Result<Option<HandshakeOutcome>, MasterAnswerError> {
         if self.step == Step::Version && line.starts_with(b"-ERR") {
             return Ok(None);
         }
         if let Some(error) = line.strip_prefix(b"-") {
             let text = String::from_utf8_lossy(error).into_owned();
-            // Before AUTH a master may want a password even for PING.
+            // A master with a password may refuse even PING before AUTH.
             if self.step == Step::Ping && self.identity.auth.is_some() && text.starts_with("NOAUTH") {
                 return Ok(None);
             }

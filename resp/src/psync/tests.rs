@@ -29,7 +29,7 @@ fn partial(n: u8, held: u64) -> PsyncAsk {
 
 fn continues(lineage: &Lineage, tail: u64, begin: u64, ask: &PsyncAsk) -> bool {
     let newest = lineage.last().replid;
-    // Anywhere between the two: who is before it continues all the same.
+    // The base may lie anywhere between them. A replica before the base can still continue.
     let base = Offset::new(begin + tail.saturating_sub(begin) / 2);
     match answer(lineage, Offset::new(tail), Offset::new(begin), base, ask) {
         PsyncAnswer::Continue { replid, from } => {
@@ -90,10 +90,10 @@ proptest! {
         let mut at = 0;
         let begins: Vec<u64> = steps.iter().enumerate().map(|(i, d)| { at += if i == 0 { 0 } else { *d }; at }).collect();
         let (l, tail) = (lineage(&begins), at + behind);
-        // By the bytes: everything held must be ours under that replid, everything behind it must be there.
+        // The replica's bytes must belong to that replid, and the journal must have all later bytes.
         let next = begins.get(usize::from(n) + 1).copied().unwrap_or(tail);
         let end = begins.get(usize::from(n)).map(|_| next);
-        // Half of the time at an edge, or one beside it.
+        // Half of the cases lie at an edge or next to one.
         let held = match held {
             Err(held) => held,
             Ok((edge, by)) => [begin, end.unwrap_or(tail), tail][edge].saturating_add_signed(by),
@@ -390,7 +390,7 @@ fn every_answer_of_a_master_has_one_meaning() {
         "+OK",
         "$5",
     ] {
-        // An empty line is a keepalive too, and says nothing yet.
+        // An empty line with CR LF is an error too. Only a bare newline is a keepalive.
         let result = ask_master(false, &["+PONG", "+OK", "+OK", answer]).1;
         assert!(result.is_err(), "{answer:?}: {result:?}");
     }
@@ -439,7 +439,7 @@ fn the_stream_behind_the_answer_is_left_alone() {
     let mut input = BytesMut::from(&b"+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n\n*1\r\n$4\r\nPING\r\n"[..]);
     let outcome = handshake.feed(&mut input, &mut out).unwrap();
     assert_eq!(outcome, Some(HandshakeOutcome::Continue { replid: None }));
-    // Not even a newline is taken: behind the answer every byte is the stream's.
+    // Every byte after the reply belongs to the stream, so not even a newline is consumed.
     assert_eq!(&input[..], b"\n*1\r\n$4\r\nPING\r\n");
 }
 

@@ -1,38 +1,38 @@
-//! Answers in the place of the server's.
+//! Replaces some of a server's errors with the proxy's own replies.
 //!
-//! A command that the proxy refuses is replaced by an unknown one, named by a marker, on its way to the server;
-//! the server's error for it is replaced by the refusal on its way back. So the refusal comes in order, and
-//! what an error does to an open MULTI (EXECABORT) is the server's own doing. A type of clients that no server knows, named
-//! so to `CLIENT KILL`, is a marker as well: that error comes only to whom the server lets kill clients.
+//! The proxy replaces a command that it refuses with an unknown command, whose name is a *marker*. This module then replaces the server's
+//! error for that marker with the refusal. The refusal therefore arrives in order, and the server itself aborts an open MULTI (EXECABORT).
+//!
+//! A marker can also be an unknown client type in `CLIENT KILL`. The server sends that error only to users who may kill clients.
 
 use super::{FrameEnd, ReplyError, ReplyScanner};
 use bytes::{Bytes, BytesMut};
 
-/// How Redis from 7.0 on and Valkey begin the error for an unknown command; its name follows as it was sent,
-/// cut at 128 bytes, and a closing quote.
+/// The start of the error for an unknown command, in Redis 7.0 and later and in Valkey. The quoted name follows as it was sent, truncated
+/// to 128 bytes.
 const UNKNOWN: &[u8] = b"-ERR unknown command ";
-/// How they begin the one for a type of clients that they do not know, which goes on likewise.
+/// The start of the error for an unknown client type. The quoted name follows in the same way.
 const UNKNOWN_TYPE: &[u8] = b"-ERR Unknown client type ";
-/// Where the two differ first.
+/// The first position at which the two errors differ.
 const DIFFER_AT: usize = 5;
-/// Bytes of a marker's code at most: markers must stay below the 128 bytes that servers repeat.
+/// The maximum length of a marker's code. A marker must be shorter than the 128 bytes that servers echo.
 const CODE_BYTES_MAX: usize = 64;
 
-/// Copies a server's answers and replaces the errors about markers.
+/// Copies a server's replies, and replaces the errors about markers.
 #[derive(Debug)]
 pub struct ReplyRewriter {
     scanner: ReplyScanner,
-    /// What a refused command's name begins with.
+    /// The prefix of every marker.
     prefix: Bytes,
-    /// A top-level error's beginning, while it may still be one about a marker.
+    /// The beginning of a top-level error that may still turn out to be about a marker.
     held: Vec<u8>,
-    /// What stands in the place of the error line whose end is awaited.
+    /// The replacement for the error line that is being skipped.
     replacement: Option<Bytes>,
     /// Whether the CR of that line was the last byte.
     cr_seen: bool,
 }
 
-/// What one more byte says about an error line whose beginning is held.
+/// The classification of a held error line after one more byte.
 enum Verdict {
     Undecided,
     Marker,
@@ -40,11 +40,11 @@ enum Verdict {
 }
 
 impl ReplyRewriter {
-    /// A rewriter for markers `<prefix><code>`, code being up to 64 letters, digits, `_` and `-`. The prefix
-    /// should be random per process: a client that guesses it can have its own errors rewritten, no more.
+    /// Creates a rewriter for markers of the form `<prefix><code>`. A code has up to 64 letters, digits, `_` and `-`. The prefix should be
+    /// random for each process. A client that guesses it can only have its own errors rewritten.
     ///
     /// # Panics
-    /// When `prefix` is empty, longer than 60 bytes, or holds anything but letters, digits, `_`, `-` and `:`.
+    /// When `prefix` is empty, longer than 60 bytes, or contains anything other than letters, digits, `_`, `-` and `:`.
     pub fn new(prefix: &str) -> Self {
         let plain = prefix.bytes().all(|b| is_code(b) || b == b':');
         assert!(
@@ -60,7 +60,7 @@ impl ReplyRewriter {
         }
     }
 
-    /// Whether everything so far is whole frames.
+    /// Whether the input so far ends at a frame boundary.
     pub fn at_boundary(&self) -> bool {
         !self.is_holding() && self.scanner.at_boundary()
     }
@@ -71,11 +71,10 @@ impl ReplyRewriter {
         !self.held.is_empty() || self.replacement.is_some()
     }
 
-    /// Goes over `bytes` without rewriting any: what to use while no refusal is outstanding. Ends are indices
-    /// in `bytes`.
+    /// Scans `bytes` without rewriting. Use it while no refusal is outstanding. Frame ends are indices in `bytes`.
     ///
     /// # Errors
-    /// When the bytes can't be a server's answers.
+    /// When the bytes are not valid replies.
     ///
     /// # Panics
     /// When the rewriter is holding.
@@ -88,12 +87,12 @@ impl ReplyRewriter {
         self.scanner.scan(bytes, on_frame)
     }
 
-    /// Copies `bytes` behind what is in `out`, except that a top-level error line about `<prefix><code>`
-    /// becomes `replacement(code)`, a whole line without its CR LF (`-ERR …`); left as it is for `None`.
-    /// Ends are indices in `out`. What is held back of a line that is cut follows with its next bytes.
+    /// Appends `bytes` to `out`, and replaces each top-level error about `<prefix><code>` with `replacement(code)`. A replacement is a
+    /// whole line without its CR LF (`-ERR …`), and `None` keeps the error. Frame ends are indices in `out`. The start of a split line may
+    /// be held back until more bytes arrive.
     ///
     /// # Errors
-    /// When the bytes can't be a server's answers; what was copied before stands.
+    /// When the bytes are not valid replies. The bytes copied before the error stay in `out`.
     pub fn rewrite(
         &mut self,
         bytes: &[u8],
@@ -139,7 +138,7 @@ impl ReplyRewriter {
         Ok(())
     }
 
-    /// The beginning that `held` has, or may have.
+    /// Returns the error prefix that `held` matches so far.
     fn beginning(&self) -> &'static [u8] {
         if self.held.get(DIFFER_AT) == Some(&UNKNOWN_TYPE[DIFFER_AT]) {
             UNKNOWN_TYPE
@@ -148,8 +147,8 @@ impl ReplyRewriter {
         }
     }
 
-    /// Whether `held` followed by `byte` is the beginning of an error about a marker, all of one up to its
-    /// closing quote, or neither.
+    /// Classifies `held` followed by `byte`: it may still become an error about a marker, it is one up to the closing quote, or it is
+    /// neither.
     fn judge(&self, byte: u8) -> Verdict {
         let at = self.held.len();
         let beginning = self.beginning();
@@ -175,16 +174,16 @@ impl ReplyRewriter {
         }
     }
 
-    /// The held beginning is an error like any other: it and what follows go through the scanner.
+    /// Passes on the held bytes as an ordinary error. They and the rest of the line go through the scanner.
     fn let_go(&mut self, out: &mut BytesMut) -> Result<(), ReplyError> {
         let held = std::mem::take(&mut self.held);
-        // It holds no line end, so no frame ends in it.
+        // The held bytes contain no line end, so no frame ends in them.
         self.scanner.next_frame(&held)?;
         out.extend_from_slice(&held);
         Ok(())
     }
 
-    /// Drops the rest of a line that is replaced, and puts its replacement when it has ended.
+    /// Drops the rest of a replaced line, and appends the replacement once the line has ended.
     fn swallow(
         &mut self,
         bytes: &[u8],

@@ -1,24 +1,24 @@
-//! What a server says of its commands: the answer to `COMMAND`, and tables that are made from it.
+//! Parses the reply to `COMMAND`, and builds lookup tables from it.
 //!
-//! Decides nothing but where in the answer a command's properties stand, and how one is found by a name that comes in any
-//! case, with or without a subcommand. Must not know what the properties are asked for.
+//! This module knows where a command's properties are in the reply. It finds a command by name, in any letter case and with or without a
+//! subcommand. It must not know how the properties are used.
 
 use fnv::FnvHashMap;
 use redoubt_resp::reply::Value;
 
-/// Bytes of a name, its subcommand included, that are looked up at most. Every server's own are shorter.
+/// The longest name that is looked up, including its subcommand. All built-in names are shorter.
 const NAME_BYTES_MAX: usize = 64;
 
 /// A command, or a subcommand, as a server describes it.
 #[derive(Clone, Debug)]
 pub(crate) struct Command<'a> {
-    /// In lower case, a subcommand behind `|`.
+    /// The name in lower case. A subcommand follows a `|`.
     pub(crate) name: String,
     flags: &'a [Value],
     fields: &'a [Value],
 }
 
-/// All commands of an answer, each one's subcommands behind it. What can't be read is left out.
+/// Returns all commands in the reply, each followed by its subcommands. Skips entries that can't be parsed.
 pub(crate) fn commands(answer: &Value) -> impl Iterator<Item = Command<'_>> {
     let commands = answer.as_array().unwrap_or_default();
     commands
@@ -42,30 +42,30 @@ impl<'a> Command<'a> {
         })
     }
 
-    /// Whether it has one of these flags.
+    /// Whether the command has one of these flags.
     pub(crate) fn has_any(&self, flags: &[&str]) -> bool {
         let mut own = self.flags.iter().filter_map(Value::as_str);
         own.any(|flag| flags.contains(&flag))
     }
 
-    /// Whether it has subcommands: it is none by itself then.
+    /// Whether the command has subcommands. It is then only a container for them.
     pub(crate) fn has_subcommands(&self) -> bool {
         let field = self.fields.get(9).and_then(Value::as_array);
         field.is_some_and(|subcommands| !subcommands.is_empty())
     }
 
-    /// Whether its first key has a fixed place among its arguments.
+    /// Whether the command's first key has a fixed position.
     pub(crate) fn names_keys(&self) -> bool {
         matches!(self.fields.get(3), Some(Value::Int(first)) if *first > 0)
     }
 
-    /// Its key specifications.
+    /// Returns the command's key specifications.
     pub(crate) fn key_specifications(&self) -> &'a [Value] {
         self.fields.get(8).and_then(Value::as_array).unwrap_or_default()
     }
 }
 
-/// Something about commands, by their names.
+/// A table from command names to values.
 #[derive(Clone, Debug)]
 pub(crate) struct ByName<T> {
     /// Clients only look names up, so they cannot make entries collide.
@@ -80,7 +80,7 @@ impl<T> Default for ByName<T> {
 }
 
 impl<T: Copy> ByName<T> {
-    /// What `about` tells of each command of the answer that it tells something of.
+    /// Builds the table of all commands in `answer` for which `about` returns a value.
     pub(crate) fn of(answer: &Value, about: impl Fn(&Command<'_>) -> Option<T>) -> Self {
         let named = |command: Command<'_>| Some((about(&command)?, command.name));
         let entries = commands(answer).filter_map(named);
@@ -89,7 +89,7 @@ impl<T: Copy> ByName<T> {
         }
     }
 
-    /// What is known of the command `name`, or else of its subcommand, as clients write them.
+    /// Looks up the command `name`, or else its subcommand, in any letter case.
     pub(crate) fn get(&self, name: &[u8], subcommand: Option<&[u8]>) -> Option<T> {
         let mut to = [0; NAME_BYTES_MAX];
         let whole = to.get_mut(..name.len())?;
@@ -106,12 +106,11 @@ impl<T: Copy> ByName<T> {
         self.entries.get(&*whole).copied()
     }
 
-    /// Whether nothing is known of any.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether something is known of what is called so, in lower case, a subcommand behind `|`.
+    /// Whether the table has `name`, which must be in lower case. A subcommand follows a `|`.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.entries.contains_key(name.as_bytes())
     }

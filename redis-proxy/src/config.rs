@@ -1,4 +1,4 @@
-//! What the proxy is told at start. Every default stands in `redoubt_types::limits`, with its reason.
+//! The proxy's configuration. `redoubt_types::limits` has every default, with its reason.
 
 mod open_files;
 
@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Threads by default at most. They can saturate a master, and their server connections fit beside the default of --clients-max.
+/// The most threads by default. They can saturate a master, and their server connections fit beside the default of --clients-max.
 const DEFAULT_THREADS_MAX: usize = 8;
 
 /// A RESP endpoint in front of one redis-server: every reply waits until the journal has committed what it
@@ -264,7 +264,7 @@ fn parse_journal(s: &str) -> Result<JournalName, ParseIdError> {
     JournalName::parse(s)
 }
 
-/// A password that is not shown.
+/// A password that `Debug` does not show.
 #[derive(Clone)]
 pub struct Password(pub String);
 
@@ -275,10 +275,10 @@ impl fmt::Debug for Password {
 }
 
 impl Config {
-    /// The arguments of this process, and what its environment and its configuration file have for it.
+    /// Reads the configuration from the arguments, the environment and the configuration file.
     ///
     /// # Errors
-    /// The code to exit with, when there is nothing to run.
+    /// When the process should exit without running. The error is the exit code.
     pub fn of_process() -> Result<(Self, Source), ExitCode> {
         let (mut config, source) = redoubt_config::arguments::<Config>(Program::Proxy)?;
         let password = std::env::var("REDOUBT_UPSTREAM_PASSWORD");
@@ -291,18 +291,18 @@ impl Config {
         self.listen != "none"
     }
 
-    /// Where other cells say that this one speaks Sentinel's protocol: the port of --sentinel, on the host that --advertise names if the
-    /// former is an address for all interfaces.
+    /// Returns the Sentinel address that other cells announce for this one. It is --sentinel, with the host of --advertise in place of a
+    /// wildcard.
     pub fn sentinel_at(&self) -> String {
         self.announced(self.sentinel.as_deref())
     }
 
-    /// The address of the stale-reads port for Sentinel clients. Empty if other hosts can't reach it.
+    /// Returns the address of the stale-reads port for Sentinel clients. Empty if other hosts can't reach it.
     pub(crate) fn stale_reads_at(&self) -> String {
         self.announced(self.stale_reads.as_deref().filter(|at| self.is_reachable(at)))
     }
 
-    /// A loopback address counts as reachable only if the journal is on this machine too.
+    /// Whether other hosts can reach `address`. A loopback address counts only if the journal is on this machine too.
     fn is_reachable(&self, address: &str) -> bool {
         let is_local = |address: &str| is_loopback(host_of(address));
         !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
@@ -321,15 +321,15 @@ impl Config {
         }
     }
 
-    /// Where clients of other cells reach this one; `listened` is where it listens.
+    /// Returns the address to which other cells forward clients. `listened` is the address that was bound.
     pub fn reached_at(&self, listened: &str) -> Option<String> {
         let own = || {
             let listen = match self.listens_plainly() {
                 true => &self.listen,
-                // Other cells can't pass clients on to a TLS port, but they need only its host to find the peer port.
+                // Other cells can't forward clients to a TLS port, but they need only its host to find the peer port.
                 false => self.peer_listen.as_ref().and(self.tls_listen.as_ref())?,
             };
-            // What was bound, so that port 0 is known; the host as it was said, which may be a name.
+            // Take the bound port, which resolves port 0, and the configured host, which may be a name.
             let (host, _) = listen.rsplit_once(':')?;
             let (_, port) = listened.rsplit_once(':')?;
             (!is_for_all(host) && self.is_reachable(listen)).then(|| format!("{host}:{port}"))
@@ -337,10 +337,10 @@ impl Config {
         self.advertise.clone().or_else(own)
     }
 
-    /// What clients are shown over TLS, `None` if they don't connect with it.
+    /// Returns the TLS server for clients, or `None` if there is no TLS port.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// When the TLS files can't be loaded, or clients have no port at all.
     pub fn tls(&self, env: &Env) -> Result<Option<TlsServer>, String> {
         let (Some(_), Some(cert), Some(key)) = (&self.tls_listen, &self.tls_cert, &self.tls_key) else {
             let nowhere = !self.listens_plainly();
@@ -358,10 +358,10 @@ impl Config {
         Ok(Some(server))
     }
 
-    /// The network over which the server is spoken to with TLS, `None` if it is without.
+    /// Returns the TLS network for connections to the server, or `None` without --upstream-tls.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// When the TLS files can't be loaded, or a unix socket has no server name.
     pub fn upstream_net(&self, env: &Env) -> Result<Option<TlsNet>, String> {
         let Some(ca) = self.upstream_ca.clone().filter(|_| self.upstream_tls) else {
             return Ok(None);
@@ -379,10 +379,10 @@ impl Config {
         Ok(Some(net))
     }
 
-    /// The way to the server, over `tls` if that is given.
+    /// Returns the server's address and credentials. Connections use `tls` if it is given.
     ///
     /// # Errors
-    /// What is wrong with how it is told.
+    /// When the password file can't be read, or the user needs a password and has none.
     pub fn upstream(&self, env: &Env, tls: Option<TlsNet>) -> Result<Upstream, String> {
         let user = self.upstream_user.clone();
         let login = match (&self.upstream_password_file, &self.upstream_password) {
@@ -402,23 +402,23 @@ impl Config {
         Ok(Upstream::new(self.upstream.clone(), login, net))
     }
 
-    /// How long the lease lasts from a renewal.
+    /// Returns how long the lease lasts after a renewal.
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.lease_ms)
     }
 
-    /// What the holder takes off its lease, for clocks that run at different rates: a tenth of it, as the
-    /// default margin is of the default lease.
+    /// Returns the margin that the holder subtracts for clocks that run at different rates. It is a tenth of the lease, as with the
+    /// defaults.
     pub fn lease_margin(&self) -> Duration {
         scaled(LEASE_MARGIN, self.lease())
     }
 
-    /// How often the lease is renewed: a quarter of it, so that two renewals in a row may be lost.
+    /// Returns the time between renewals. It is a quarter of the lease, so that two renewals in a row may be lost.
     pub fn lease_renew_every(&self) -> Duration {
         scaled(LEASE_RENEW_EVERY, self.lease())
     }
 
-    /// How many threads serve clients. It starts none that could never get a client.
+    /// Returns the number of threads that serve clients, without any that could never get a client.
     pub fn threads(&self) -> usize {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         let wanted = self
@@ -429,12 +429,12 @@ impl Config {
             .max(1)
     }
 
-    /// How old an answer of a replica may be.
+    /// Returns the greatest age of a stale read.
     pub fn stale_reads_max(&self) -> Duration {
         Duration::from_millis(self.stale_reads_max_ms)
     }
 
-    /// How long a reply is held before its connection is closed instead.
+    /// Returns how long a reply is held before its connection is closed.
     pub fn release_deadline(&self) -> Duration {
         Duration::from_millis(self.release_deadline_ms)
     }
@@ -453,7 +453,7 @@ fn identity(cert: &Path, key: &Path) -> Identity {
     }
 }
 
-/// The share of `lease` that `of_default` is of the default lease.
+/// Scales `of_default` by the ratio of `lease` to the default lease.
 fn scaled(of_default: Duration, lease: Duration) -> Duration {
     lease.mul_f64(of_default.as_secs_f64() / LEASE.as_secs_f64())
 }

@@ -1,7 +1,7 @@
-//! What `cargo fuzz` calls: the request path, given any bytes of a client (`fuzz/`).
+//! The `cargo fuzz` target that feeds arbitrary client bytes to the request path (`fuzz/`).
 //!
-//! What the server gets is read as a server would read it, with a scanner of its own: no command of it may be one that is
-//! refused, however the client's bytes were cut, and nothing else may be there than what was let pass.
+//! A separate scanner reads the output as a server would. However the input is split, the output must contain no refused command, and
+//! nothing except the allowed commands.
 
 use crate::client::inspect::{Verdict, inspect, names_set_repl};
 use crate::client::peers::Peers;
@@ -17,26 +17,26 @@ use target::Target;
 #[path = "../../fuzz/target.rs"]
 pub mod target;
 
-/// All of them.
+/// All fuzz targets of this crate.
 pub const TARGETS: [Target; 1] = [Target {
     name: "pass",
     run: pass,
     seeds,
 }];
 
-/// What markers of the target begin with.
+/// The prefix of the target's markers.
 const PREFIX: &str = "FZ-";
-/// Bytes of an input that say how the others are cut, and how much of the output there may be at once.
+/// The number of leading input bytes that choose how the rest is split, and how much output is allowed at once.
 const CUT_BYTES: usize = 4;
 
-/// Stands for many of its kind.
+/// An input byte that is expanded to many copies of itself.
 const MANY: u8 = 0xf5;
-/// So many.
+/// The number of those copies.
 const MANY_BYTES: usize = 40_000;
-/// What an input may grow to, bytes.
+/// The largest size of an expanded input.
 const BYTES_MAX: usize = 300_000;
 
-/// Bytes of a client.
+/// Runs the request path on a client's bytes.
 ///
 /// # Panics
 /// When it finds a fault.
@@ -44,7 +44,7 @@ pub fn pass(input: &[u8]) {
     let Some((cuts, bytes)) = input.split_first_chunk::<CUT_BYTES>() else {
         return;
     };
-    // One byte stands for many, or the fuzzer would not come to large commands.
+    // Without this expansion the fuzzer would not reach large commands.
     let many = |b: &u8| std::iter::repeat_n(*b, if *b == MANY { MANY_BYTES } else { 1 });
     let bytes: Vec<u8> = bytes.iter().flat_map(many).take(BYTES_MAX).collect();
     let got = passed(&bytes, *cuts);
@@ -57,7 +57,7 @@ pub fn pass(input: &[u8]) {
         want.extend_from_slice(&command);
     }
     let complete: Vec<u8> = commands.iter().flat_map(|c| c.body.iter().copied()).collect();
-    // Those before an error, none behind it, and never all of the one that has it.
+    // The commands before an error pass. Later ones don't, and the faulty one never passes whole.
     assert!(complete == want, "something else was passed on");
     if let Some(begun) = rest {
         let passes = matches!(
@@ -68,7 +68,7 @@ pub fn pass(input: &[u8]) {
     }
 }
 
-/// What the request path did.
+/// The output of the request path.
 #[derive(Default)]
 struct Got {
     bytes: Vec<u8>,
@@ -107,7 +107,7 @@ struct Command {
     body: Vec<u8>,
 }
 
-/// The whole commands of what a server gets, and what there is of one that is not complete.
+/// Returns the whole commands in `bytes`, and the incomplete last one, if any.
 fn read(bytes: &[u8]) -> (Vec<Command>, Option<Command>) {
     let (mut scanner, mut input) = (RequestScanner::new(), BytesMut::from(bytes));
     let (mut commands, mut open) = (Vec::new(), None::<Command>);
@@ -132,7 +132,7 @@ fn read(bytes: &[u8]) -> (Vec<Command>, Option<Command>) {
     (commands, open)
 }
 
-/// The verdict on a command of which there is `body`, all of it or not.
+/// Returns the verdict on a command. `is_whole` says whether `body` is complete.
 fn judged(head: &RequestHead, body: &[u8], is_whole: bool) -> Verdict {
     let is_held = is_whole && body.len() <= REQUEST_HOLD_BYTES_MAX;
     let whole = || RequestHead::whole(&Bytes::copy_from_slice(body)).filter(|_| is_held);
@@ -143,7 +143,7 @@ fn begins_with_set_repl(body: &[u8]) -> bool {
     names_set_repl(&body[..body.len().min(REQUEST_HOLD_BYTES_MAX)])
 }
 
-/// What stands in the place of each whole command that a client sent.
+/// Returns the expected output for each command that a client sent.
 fn expected(bytes: &[u8]) -> Vec<Vec<u8>> {
     let marker = |code: u8| {
         let mut out = BytesMut::new();
@@ -180,7 +180,7 @@ fn expected(bytes: &[u8]) -> Vec<Vec<u8>> {
             Verdict::Refuse(code) => marker(code.get()),
         });
     }
-    // One that is refused is so as soon as its head is there, or its first piece.
+    // A command is refused as soon as its head, or its first piece, has arrived.
     match open.as_ref().map(|begun| judged(&begun.head, &begun.body, false)) {
         Some(Verdict::Refuse(code)) => all.push(marker(code.get())),
         Some(Verdict::ForwardUnlessSetRepl(code))
@@ -197,7 +197,7 @@ fn expected(bytes: &[u8]) -> Vec<Vec<u8>> {
     all
 }
 
-/// Inputs that reach far.
+/// Returns seed inputs that cover many paths.
 pub fn seeds() -> Vec<Vec<u8>> {
     let seed = |bytes: &[u8]| [&[0, 2, 1, 9], bytes].concat();
     vec![

@@ -1,17 +1,16 @@
-//! What ties a client to a connection of its own.
+//! Tracks the state that keeps a client on a dedicated connection.
 //!
-//! Decides when a client that was given one could do without it again: when none of its commands has left anything on it,
-//! and it has sent nothing but plain ones for a while. Must not know a connection.
+//! The client may share again when its commands have left no state on the connection, and it has sent only plain ones for a while. This
+//! module must not know a connection.
 
 use super::protocol::{Hello, hello};
 use redoubt_resp::request::RequestHead;
 
-/// Plain commands in a row after which a client shares a connection again: one that needs its own every now and then
-/// would else move with each of its commands.
+/// The number of plain commands in a row after which a client shares again. Without it, a client that needs a dedicated connection now and
+/// then would move with every command.
 pub(super) const PLAIN_STREAK: u32 = 16;
 
-/// Commands that need a connection of their own while they run, and leave nothing on it. Those of MULTI and WATCH are
-/// followed apart.
+/// Commands that need a dedicated connection while they run, but leave no state on it. MULTI and WATCH are tracked separately.
 const LEAVES_NOTHING: &[&str] = &[
     "acl",
     "bgrewriteaof",
@@ -55,16 +54,16 @@ const LEAVES_NOTHING: &[&str] = &[
 pub(super) struct Ties {
     multi: bool,
     watching: bool,
-    /// Something stays on the connection that is not undone.
+    /// Whether the connection has state that the proxy can't track to its end.
     bound: bool,
-    /// The connection's version of RESP may not be what it was.
+    /// Whether the connection's RESP version may have changed.
     said_hello: bool,
     plain_streak: u32,
 }
 
 impl Ties {
-    /// A command is passed on. One that is plain leaves nothing on the connection, but only one that is also sent as a
-    /// shared connection takes it, whole and as an array, is a step back there.
+    /// Records a forwarded command. A plain one leaves no state. It counts towards sharing again only if a shared connection would accept
+    /// it, that is, whole and as an array.
     pub(super) fn passed(&mut self, head: &RequestHead, is_plain: bool, is_whole_array: bool) {
         if is_plain && is_whole_array {
             self.plain_streak = self.plain_streak.saturating_add(1);
@@ -80,33 +79,33 @@ impl Ties {
             // With arguments it is an error, and changes nothing.
             () if is(&"multi") && alone => self.multi = true,
             () if is(&"watch") => self.watching = true,
-            // In a MULTI, however it ends, nothing is queued and nothing is watched after it; outside of one it is an error.
+            // Inside a MULTI these clear the queue and the watches, whatever their result. Outside they are errors.
             () if is(&"exec") || (is(&"discard") && alone) => {
                 self.watching &= !self.multi;
                 self.multi = false;
             }
-            // Queued in a MULTI it does nothing until EXEC.
+            // Inside a MULTI it is only queued.
             () if is(&"unwatch") && alone => self.watching &= self.multi,
             () if is(&"multi") || is(&"discard") || is(&"unwatch") => {}
             () if is(&"script") && head.is(1, "debug") => self.bound = true,
-            // In a MULTI it may not be executed.
+            // Inside a MULTI it might never be executed.
             () if matches!(hello(head), Some(Hello::Version(_))) && !self.multi => self.said_hello = true,
             () if LEAVES_NOTHING.iter().any(is) => {}
             () => self.bound = true,
         }
     }
 
-    /// Whether what is passed on now is executed, and not only queued.
+    /// Whether a command that is forwarded now is executed, and not only queued.
     pub(super) fn is_executed(&self) -> bool {
         !self.multi
     }
 
-    /// Whether the connection's version of RESP may not be what it was.
+    /// Whether the connection's RESP version may have changed.
     pub(super) fn said_hello(&self) -> bool {
         self.said_hello
     }
 
-    /// Whether the connection, once it is quiet, is as good as a new one, and not needed.
+    /// Whether the connection has no state, so that the client can leave it once it is idle.
     pub(super) fn are_loose(&self) -> bool {
         self.plain_streak >= PLAIN_STREAK && !self.multi && !self.watching && !self.bound
     }

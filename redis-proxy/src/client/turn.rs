@@ -1,6 +1,6 @@
-//! When a client's requests may be passed on.
+//! Decides when a client's requests may be forwarded.
 //!
-//! When the session's [pressure](crate::pressure) allows it, by both of its bounds. Must not know a socket.
+//! Both limits of the session's [pressure](crate::pressure) must allow it. This module must not know a socket.
 
 use crate::session::Session;
 use crate::watched::Watched;
@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 pub(super) struct Turn {
     session: Arc<Session>,
     backpressure: Watched<bool>,
-    /// The next fence, once that is awaited.
+    /// The wait for the next barrier, if one is needed.
     fence: Option<BoxFuture<'static, ()>>,
 }
 
@@ -26,7 +26,7 @@ impl Turn {
         }
     }
 
-    /// Ready when requests may be passed on now. Otherwise the task is woken when that may have changed.
+    /// Becomes ready when requests may be forwarded. Otherwise the task is woken when that may have changed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.backpressure.follow(cx) {
             return Poll::Pending;

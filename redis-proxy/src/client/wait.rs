@@ -1,39 +1,38 @@
-//! `WAIT` and `WAITAOF`: the journal is one replica, and its disks are the fsync.
+//! Implements `WAIT` and `WAITAOF`. The journal counts as one replica, and its disks as the fsync.
 //!
-//! Decides what is sent to the server in their place. A reply leaves only when everything that its client wrote
-//! before is committed, so an answer of one, given in its place, is true by the time that it is read: nothing
-//! has to be asked. What gives that answer in order, within MULTI and under CLIENT REPLY alike, is a script that
-//! reads nothing. Who waits for more replicas than there are waits for as long as it said, before that. Must not
-//! know a clock.
+//! A reply leaves only when all earlier writes of its client are committed. So a fixed reply of 1 is true by the time that the client reads
+//! it, and the proxy need not check anything. The server gets a script that reads nothing and returns that reply. This keeps the order, and
+//! works inside MULTI and under CLIENT REPLY. A client that waits for more replicas than exist first waits for its timeout. This module
+//! must not know a clock.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
 use std::time::Duration;
 
-/// Scripts that are nobody else's: the server remembers each, and tells by SCRIPT EXISTS.
+/// The comments make these scripts unique, because the server caches each script and SCRIPT EXISTS reveals it.
 const WAIT: &str = "return 1 -- Redoubt: WAIT";
 const WAITAOF: &str = "return {1,1} -- Redoubt: WAITAOF";
 
-/// How MONITOR shows the scripts, before what was asked.
+/// How MONITOR shows the scripts. The client's command follows.
 pub(super) const SHOWN_BEFORE: [&str; 2] = [
     "\"EVAL_RO\" \"return 1 -- Redoubt: WAIT\" \"0\" ",
     "\"EVAL_RO\" \"return {1,1} -- Redoubt: WAITAOF\" \"0\" ",
 ];
 
-/// What a `WAIT` becomes.
+/// The replacement for a `WAIT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// The script that answers in its place.
+    /// The script that returns the reply.
     pub script: &'static str,
-    /// What was asked, which MONITOR shows.
+    /// The client's command, which MONITOR shows.
     pub asked: Vec<Bytes>,
-    /// For how long it waits first; [`Duration::MAX`] when it names no end.
+    /// How long to wait first. [`Duration::MAX`] if the command has no timeout.
     pub pause: Option<Duration>,
 }
 
 impl Wait {
-    /// Appends the command by which the server gives the answer, in its place in a pipeline or a transaction.
+    /// Appends the command that makes the server return the reply, at its place in a pipeline or a transaction.
     pub fn encode(&self, output: &mut BytesMut) {
         let mut args: Vec<&[u8]> = vec![b"EVAL_RO", self.script.as_bytes(), b"0"];
         args.extend(self.asked.iter().map(|arg| &arg[..]));
@@ -41,8 +40,8 @@ impl Wait {
     }
 }
 
-/// The answer to a `WAIT` or `WAITAOF`. `None` for any other command, and for arguments that are the server's to
-/// complain about.
+/// Returns the replacement for a `WAIT` or `WAITAOF`. Returns `None` for any other command, and for invalid arguments, which the server
+/// refuses.
 pub fn judge(head: &RequestHead) -> Option<Wait> {
     let (script, replicas_at) = match head.name().len() {
         4 if head.is(0, "wait") => (WAIT, 1),
@@ -72,7 +71,7 @@ pub fn judge(head: &RequestHead) -> Option<Wait> {
     })
 }
 
-/// A number as strictly as the server reads it: no `+`, no leading zero.
+/// Parses a number as strictly as the server does: no `+` and no leading zero.
 fn number(arg: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(arg).ok()?;
     text.parse::<i64>().ok().filter(|n| n.to_string() == text)

@@ -3,25 +3,25 @@
 use super::Config;
 use redoubt_types::limits::{OTHER_OPEN_FILES, SPARES_MAX};
 
-/// Connections at most to the port of --stale-reads, where files allow them.
+/// The most connections to the port of --stale-reads, if the open files allow that many.
 const STALE_READERS_MAX: usize = 4096;
-/// Open files of a further thread: its runtime's, and for each version of RESP a shared connection and its spares.
+/// The open files of each additional thread: those of its runtime, and a shared connection with spares for each RESP version.
 const THREAD_FILES: usize = 4 + 2 * (1 + SPARES_MAX);
 
 impl Config {
-    /// The open files that clients may not use.
+    /// Returns the number of open files that clients may not use.
     fn other_files(&self) -> u64 {
         OTHER_OPEN_FILES + ((self.threads() - 1) * THREAD_FILES) as u64
     }
 
-    /// How many of `clients_max` clients a process can serve that may open so many files (`None`: any number). One that can't be
-    /// served is told so at once; without this it would wait for a connection to the server up to the deadline.
+    /// Returns how many of `clients_max` clients fit into a limit of `files` open files (`None`: no limit). Further clients are refused at
+    /// once. Otherwise they would wait for a server connection until the deadline.
     pub fn clients_that_fit(&self, files: Option<u64>) -> usize {
         let Some(files) = files else {
             return self.clients_max;
         };
         let files = files.saturating_sub(self.other_files());
-        // Of those who share, half may need a connection of their own at a time.
+        // Allow for half of the shared clients to need a dedicated connection at the same time.
         let fit = if self.shared_upstream {
             files / 3 * 2
         } else {
@@ -30,8 +30,8 @@ impl Config {
         self.clients_max.min(usize::try_from(fit).unwrap_or(usize::MAX))
     }
 
-    /// How many connections of their own clients who share may have when the process may open so many files: none may take what
-    /// the journal, the capture and the fences need.
+    /// Returns how many dedicated connections shared clients may have with a limit of `files` open files. They must leave enough for the
+    /// journal, capture and barriers.
     pub fn own_that_fit(&self, files: Option<u64>) -> usize {
         let left = files.map(|files| {
             files
@@ -41,7 +41,8 @@ impl Config {
         left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
     }
 
-    /// Connections at most that may read of a replica: each takes two files, from those that clients may have of their own.
+    /// Reserves files for the stale-reads port, and returns its connection limit. Each connection takes two files from those for dedicated
+    /// connections.
     pub fn take_stale_readers(&mut self) -> usize {
         let readers = (self.own_max / 4).min(STALE_READERS_MAX);
         self.own_max -= 2 * readers;

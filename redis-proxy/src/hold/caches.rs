@@ -1,27 +1,26 @@
-//! Clients that cache what they read: who is to hear of a write before its answer leaves.
+//! Delivers a write's invalidations to caching clients before the writer gets its reply.
 //!
-//! A server sends invalidations (`CLIENT TRACKING`) with the answer of the write that causes them, so a plain one leaves no
-//! moment in which the writer knows of its write and a reader's cache does not. Behind the proxy the two come over different
-//! connections, and are read, held and written by different tasks:
+//! A server sends invalidations (`CLIENT TRACKING`) together with the reply to the write that causes them. So with a plain server, the
+//! writer never learns of its write before a reader's cache does. Behind the proxy the two use different connections, and different tasks
+//! read, hold and write them:
 //!
 //! ```text
-//!  writer  SET k 2 ──▶ +OK ─▶ fence ─▶ committed ─▶ leaves
-//!  reader              invalidate k ─▶ read when its task has a turn, behind answers that wait for fences of their own
+//!  writer  SET k 2 ──▶ +OK ─▶ barrier ─▶ committed ─▶ leaves
+//!  reader              invalidate k ─▶ read when its task has a turn, behind replies that wait for their own barriers
 //! ```
 //!
-//! So each fence begins a *round*. Promises that what the fence is for leaves only when every caching client has been *heard*
-//! since: it has read what had come for it by then, and has been written all invalidations of that, or does not take
-//! them. Costs nothing while nobody caches, and else a moment beside the commit.
+//! So each barrier begins a *round*, and its replies leave only when every caching client has *heard* that round. A client has heard it
+//! when the proxy has read all that the server had sent for the client by then, and has written all invalidations among that, unless the
+//! client does not read. This costs nothing while no client caches, and otherwise a short wait in parallel with the commit.
 //!
-//! An invalidation itself waits for no fence: it shows no value, and one that turns out to be untimely costs a read. But it
-//! keeps its place behind earlier answers, or an old value would be cached for good. Two writers that cache may wait for each
-//! other's answers thus. So a client counts as heard, too, if nothing but an answer that waits for this very round keeps its
-//! invalidations; both leave then.
+//! An invalidation itself waits for no barrier. It shows no value, and a premature one costs only a read. But it keeps its place behind
+//! earlier replies, or an old value would be cached for good. Two writers that both cache could thus wait for each other's replies. So a
+//! client has also heard a round if its invalidations wait only behind a reply that waits for this same round. Both then leave.
 //!
-//! Most clients *rest*: their task has read everything, and waits. The runtime wakes such a task when bytes come, and that ends the
-//! rest. So a round asks only the clients that don't rest, and idle clients cost nothing.
+//! Most clients *rest*: their task has read everything, and waits. The runtime wakes such a task when bytes arrive, and that ends the rest.
+//! So a round asks only the clients that don't rest, and idle clients cost nothing.
 //!
-//! Must not know a connection or an answer.
+//! This module must not know a connection or a reply.
 
 use futures_util::task::AtomicWaker;
 use redoubt_env::planted;
@@ -33,13 +32,14 @@ use std::task::{Wake, Waker};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How long the network is listened to before clients are asked: a timer is over only once what had come by then can be read.
+/// The wait before clients are asked about a round. A timer fires only after the runtime has polled the network, so all earlier bytes can
+/// then be read.
 const LISTENS: Duration = Duration::from_millis(1);
-/// The server takes about that long to write to this many clients. While clients keep waking, the wait is repeated once for each
-/// such group.
+/// The server needs about `LISTENS` to write to this many clients. While clients keep waking, the wait is repeated once for each such
+/// group.
 const CLIENTS_PER_LISTEN: usize = 200;
 
-/// A number of rounds; 0 before the first.
+/// The number of a round. It is 0 before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Round(u64);
 
@@ -47,7 +47,7 @@ pub struct Round(u64);
 #[derive(Debug, Default)]
 pub(super) struct Caches {
     state: Mutex<State>,
-    /// The last round in which everybody was heard.
+    /// The last round that all clients have heard.
     heard: watch::Sender<Round>,
     /// The number of caching clients.
     count: AtomicUsize,
@@ -60,9 +60,9 @@ struct State {
     begun: Round,
     /// The last round that clients are asked about.
     asked: Round,
-    /// The clients that don't rest, by id, each with the last round in which it was heard.
+    /// The clients that don't rest, by id, each with the last round that it has heard.
     active: BTreeMap<u64, (Round, Arc<Member>)>,
-    /// How often a resting client was woken.
+    /// How many times a resting client was woken.
     wakes: u64,
     next_id: u64,
 }
@@ -71,20 +71,20 @@ struct State {
 struct Member {
     id: u64,
     caches: Arc<Caches>,
-    /// Whether it was woken since its turn began.
+    /// Whether the client was woken since its turn began.
     is_woken: AtomicBool,
-    /// Whether the client is gone. Changes under the lock of the state.
+    /// Whether the client is gone. It changes only under the state's lock.
     is_gone: AtomicBool,
     task: AtomicWaker,
 }
 
 impl Wake for Member {
     fn wake(self: Arc<Self>) {
-        // Before the lock: `Cache::rest` either sees this, or has finished.
+        // Set this before taking the lock, so that `Cache::rest` either sees it or has finished.
         self.is_woken.store(true, Ordering::SeqCst);
         let mut state = self.caches.lock();
         if !self.is_gone.load(Ordering::SeqCst) && !state.active.contains_key(&self.id) {
-            // It rested when the last round was asked about, so nothing had come for it.
+            // The client rested when the last round was asked about, so nothing had arrived for it.
             let heard = state.asked;
             state.active.insert(self.id, (heard, Arc::clone(&self)));
             state.wakes += 1;
@@ -95,7 +95,7 @@ impl Wake for Member {
 }
 
 impl Caches {
-    /// One more client caches.
+    /// Adds a caching client.
     pub(super) fn join(self: &Arc<Self>) -> Cache {
         let mut state = self.lock();
         let member = Arc::new(Member {
@@ -112,12 +112,12 @@ impl Caches {
         Cache { member }
     }
 
-    /// Whether nobody caches. Who begins to does so before the server is told: a write that was answered before that concerns no cache.
+    /// Whether no client caches. A client joins before the server gets its command, so a write that was answered earlier concerns no cache.
     pub(super) fn is_empty(&self) -> bool {
         self.count.load(Ordering::SeqCst) == 0
     }
 
-    /// Begins a round. One that has been heard already when nobody caches.
+    /// Begins a round. If no client caches, it returns a round that was already heard.
     pub(super) fn begin(&self) -> Round {
         if self.is_empty() || planted::on("caches_hear_when_they_may") {
             return Round(0);
@@ -128,12 +128,13 @@ impl Caches {
         state.begun
     }
 
-    /// The last round in which everybody was heard; the receiver tells of changes.
+    /// Subscribes to the last round that all clients have heard.
     pub(super) fn heard(&self) -> watch::Receiver<Round> {
         self.heard.subscribe()
     }
 
-    /// Announces the rounds in which everybody was heard. Returns the last round that was begun, if clients must still be asked about it.
+    /// Publishes the last round that all clients have heard. Returns the last round that was begun, if clients must still be asked about
+    /// it.
     fn step(&self) -> Option<Round> {
         let state = self.lock();
         let of_resting = if self.is_empty() { state.begun } else { state.asked };
@@ -171,7 +172,7 @@ impl Caches {
                     tokio::select! {
                         biased;
                         () = &mut listened => break,
-                        // What was heard meanwhile is told at once.
+                        // Publish at once any round that was heard meanwhile.
                         () = self.changed.notified() => drop(self.step()),
                     }
                 }
@@ -179,7 +180,7 @@ impl Caches {
                     break;
                 }
             }
-            // Those that have begun since have not listened for long enough.
+            // Rounds that began later have not waited long enough.
             self.ask(round);
         }
     }
@@ -189,15 +190,15 @@ impl Caches {
     }
 }
 
-/// One client that caches, until it is dropped.
+/// A guard that counts one caching client until it is dropped.
 #[derive(Debug)]
 pub struct Cache {
     member: Arc<Member>,
 }
 
 impl Cache {
-    /// Has `waker` woken when the client is asked about a round. Returns the last one that it is asked about: what can be read
-    /// from now on has come before it, or soon after.
+    /// Registers `waker` for when the client is asked about a round. Returns the last round that it is asked about. Bytes that can be read
+    /// from now on arrived before that round, or soon after.
     pub fn asked(&self, waker: &Waker) -> Round {
         self.member.task.register(waker);
         self.begin_turn()
@@ -209,19 +210,19 @@ impl Cache {
         Waker::from(Arc::clone(&self.member))
     }
 
-    /// The client's task is about to read. Returns the last round that the client is asked about.
+    /// Records that the client's task is about to read. Returns the last round that the client is asked about.
     pub(crate) fn begin_turn(&self) -> Round {
         self.member.is_woken.store(false, Ordering::SeqCst);
         self.member.caches.lock().asked
     }
 
-    /// Since it was asked about `round`, everything that had come for the client was read, and no invalidation of that is kept
-    /// back but by an answer that waits for that round, or by the client itself.
+    /// Reports that the client has heard `round`. All its bytes were read since it was asked. Any remaining invalidation waits only for the
+    /// client itself, or behind a reply that waits for that round.
     pub fn heard(&self, round: Round) {
         self.report(round, false);
     }
 
-    /// As [`Cache::heard`], for a client that has no invalidation left and waits with [`Cache::waker`]. It counts as heard in every
+    /// Like [`Cache::heard`], for a client that has no invalidation left and waits with [`Cache::waker`]. It counts as having heard every
     /// round until it is woken.
     pub(crate) fn rest(&self, round: Round) {
         self.report(round, true);
@@ -231,7 +232,7 @@ impl Cache {
         let Member { id, caches, .. } = &*self.member;
         let mut state = caches.lock();
         let asked = state.asked;
-        // A turn that something else has caused can find an invalidation too.
+        // A turn that had another cause can find an invalidation too.
         let (heard, _) = state
             .active
             .entry(*id)

@@ -1,17 +1,19 @@
-//! Clean reads: what only shows keys that no uncommitted effect has touched need not wait for a commit.
+//! Lets a read leave without a commit if no uncommitted effect has touched its keys.
 //!
-//! The shell around [`Touched`]: a lock, and a mark of how far the stream is indexed, to be waited for. Capture feeds it,
-//! whoever keeps replies asks it.
+//! This is the shell around [`Touched`]: a lock, and the end of the indexed stream, which tasks can wait for. Capture feeds the index, and
+//! the tasks that hold replies query it.
 //!
-//! **Why such a read may leave at once.** It was executed before its fence, so every effect that it can have seen ended at or
-//! before the fence point. Once the stream is captured up to there, all of those are indexed. If none of them that may
-//! have touched its keys ended beyond what is committed, everything that it shows is durable, whatever becomes of the
-//! rest. It is of the present by the same rule as any reply (H14). Its place in the order of all commands is where the
-//! journal's committed end is when it leaves: whatever was acknowledged before it was asked lies before that, and nothing between
-//! there and where it was executed touches its keys, so that it shows the same in both places; that is so for several keys
-//! at once too. What a client wrote before is not passed: its replies leave in order.
+//! **Why such a read may leave at once.** The read was executed before its barrier, so every effect that it can have seen ends at or before
+//! the barrier offset. Once the stream is captured up to there, all of those effects are indexed. If all effects that may have touched its
+//! keys are committed, the read shows only durable data, whatever happens to the other effects. It is current by the same rule as any reply
+//! (H14).
 //!
-//! Each condition has a test that dies without it: `h21_…` in `client/shared` and `redis-proxy/tests`.
+//! In the order of all commands, the read takes its place at the journal's committed end when it leaves. Every write that was acknowledged
+//! before the read was sent lies before that place. No effect between that place and the read's execution touches its keys, so the read has
+//! the same result at both. This also holds for several keys at once. A read never overtakes its client's earlier write, because replies
+//! leave in order.
+//!
+//! Each condition has a test that fails without it: `h21_…` in `client/shared` and `redis-proxy/tests`.
 
 use super::keyed::Keyed;
 use super::touched::{ReadKeys, Touched};
@@ -23,13 +25,13 @@ use tokio::sync::watch;
 /// One session's index.
 pub struct CleanReads {
     touched: Mutex<Touched>,
-    /// Asked of the server when the session begins; until then everything is unclear.
+    /// The server's command table, read when the session begins. Until then every effect is unclear.
     keyed: OnceLock<Keyed>,
     indexed: watch::Sender<Offset>,
 }
 
 impl CleanReads {
-    /// For a session that begins when everything before `start` is committed.
+    /// Creates the index of a session that begins with everything before `start` committed.
     pub fn new(start: Offset) -> Self {
         CleanReads {
             touched: Mutex::new(Touched::new(start)),
@@ -38,17 +40,17 @@ impl CleanReads {
         }
     }
 
-    /// Takes what the server says of its commands. It does not change within a session, the first that comes stands.
+    /// Sets the server's command table. The table does not change within a session, so the first one stays.
     pub fn set_keyed(&self, keyed: Keyed) {
         let _ = self.keyed.set(keyed);
     }
 
-    /// What the server says of its commands, once that is known.
+    /// Returns the server's command table, once it is known.
     pub fn keyed(&self) -> Option<&Keyed> {
         self.keyed.get()
     }
 
-    /// Indexes the groups that `feed` hands over, each with its end and its bytes, if they are there to be looked at.
+    /// Indexes the transactions that `feed` passes, each with its end and, if available, its bytes.
     pub fn index<T>(&self, feed: impl FnOnce(&mut dyn FnMut(Option<&[u8]>, Offset)) -> T) -> T {
         let mut touched = self.lock();
         let fed = feed(&mut |bytes, end| touched.group(bytes, end, self.keyed.get()));
@@ -59,18 +61,18 @@ impl CleanReads {
         fed
     }
 
-    /// How far the stream is indexed; the receiver tells of changes.
+    /// Subscribes to the end of the indexed stream.
     pub fn indexed(&self) -> watch::Receiver<Offset> {
         self.indexed.subscribe()
     }
 
-    /// Whether nothing beyond `committed` may have touched these keys, as far as is indexed.
+    /// Whether no indexed effect beyond `committed` may have touched these keys.
     pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
         self.lock().are_clean(keys, committed)
     }
 
     fn lock(&self) -> MutexGuard<'_, Touched> {
-        // Whatever a panicked holder left out is not indexed, and what is indexed is valid.
+        // After a panic the index is still valid. It only ends earlier.
         self.touched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

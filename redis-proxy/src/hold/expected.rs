@@ -1,21 +1,21 @@
-//! Which answers reveal nothing, so that they may leave while a script keeps the server busy.
+//! Decides which replies reveal nothing, and so may leave while a script keeps the server busy.
 //!
-//! A server that is busy gives no fence, for as long as that takes. It refuses nearly every command at once (`-BUSY …`), and
-//! lets clients authenticate, begin transactions and end the script. Whoever is to end it must be heard, and everybody else
-//! is to know what goes on. This decides which of a connection's answers may leave then without a fence. Promises that none
-//! of them depends on data: neither on what the journal may still lose, nor on anything else that a command has read or
-//! written. Must not know a connection, or whether the server is busy.
+//! A busy server refuses barriers for as long as the script runs. It refuses nearly every command at once (`-BUSY …`), but lets clients
+//! authenticate, begin transactions and kill the script. The client that kills the script must get its replies, and all other clients must
+//! learn that the server is busy. So some replies leave without a barrier. None of them depends on data, whether uncommitted or not. This
+//! module must not know a connection, or whether the server is busy.
 //!
-//! **An answer's words prove nothing by themselves.** A script may return what looks like a refusal:
+//! **A reply's text proves nothing by itself.** A script can return something that looks like a refusal:
 //!
 //! ```text
 //!  EVAL "redis.call('SET', 'k', 1) return redis.error_reply('BUSY Redis is busy running a script. …')" 0
 //! ```
 //!
-//! It has written, and its answer tells so to whoever made it up. So it counts what was asked, too: only of the server's own commands,
-//! other than those that run scripts, is such an error the server's, and says that the command was not executed. In a
-//! transaction nothing is executed before EXEC, a script neither; that one has begun is known only from the answer to MULTI, which a
-//! user may not be allowed.
+//! This script has written, and its author can conclude that from the reply. So the command counts too. Such an error proves that a command
+//! was not executed only if the command is built in and runs no script.
+//!
+//! Inside a transaction nothing is executed before EXEC, not even a script. Only the reply to MULTI shows that a transaction has begun,
+//! because the user may lack the permission for it.
 
 use crate::commands::{ByName, Command};
 use redoubt_env::planted;
@@ -23,10 +23,10 @@ use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use std::collections::VecDeque;
 
-/// Commands whose answers are whatever a client's script says.
+/// The commands whose replies come from a client's script.
 const SCRIPTS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
 
-/// How a server refuses a command before it is executed. None of these depends on data.
+/// The errors with which a server refuses a command before executing it. None of them depends on data.
 const REFUSALS: &[&[u8]] = &[
     b"-BUSY ",
     b"-NOAUTH ",
@@ -37,27 +37,26 @@ const REFUSALS: &[&[u8]] = &[
     b"-ERR wrong number of arguments for ",
 ];
 
-/// What was asked, as far as it matters for what an answer can reveal.
+/// The kind of a command, by what its reply can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// Something about the connection or a running script, or what the proxy refuses: no answer to it shows data.
+    /// A command about the connection or a running script, or one that the proxy refuses. Its reply shows no data.
     NoData,
-    /// A command of the server's own that changes no data.
+    /// A built-in command that changes no data.
     Read,
-    /// Another command of the server's own.
+    /// Any other built-in command.
     Command,
-    /// What may answer anything: a script, a function, a module's command.
+    /// A command that can return any reply: a script, a function or a module's command.
     Anything,
-    /// The beginning of a transaction.
+    /// The start of a transaction.
     Multi,
-    /// Its end, by which it is executed.
+    /// The end of a transaction, which executes it.
     Exec,
-    /// Its end, by which it is not.
+    /// The end of a transaction, which discards it.
     Discard,
 }
 
-/// Whether a whole answer to such a command, outside of a transaction, says that it was not executed, and nobody but the server can
-/// have said so.
+/// Whether a whole reply, outside a transaction, is certainly the server's own refusal to execute the command.
 pub fn is_certain_refusal(asked: Asked, answer: &[u8]) -> bool {
     let is_servers = match asked {
         Asked::NoData | Asked::Read | Asked::Command => true,
@@ -66,20 +65,20 @@ pub fn is_certain_refusal(asked: Asked, answer: &[u8]) -> bool {
     is_servers && answer.first() == Some(&b'-') && REFUSALS.iter().any(|begin| answer.starts_with(begin))
 }
 
-/// Whether this command is answered by whatever a client's script says.
+/// Whether this command's reply comes from a client's script.
 pub fn runs_script(head: &RequestHead) -> bool {
     SCRIPTS.iter().any(|name| head.is(0, name))
 }
 
-/// The commands of a server in whose answers the server itself speaks.
+/// The commands whose replies come from the server itself, and not from a script or module.
 #[derive(Clone, Debug, Default)]
 pub struct ServerCommands {
-    /// Whether they only read.
+    /// Whether each command only reads.
     own: ByName<bool>,
 }
 
 impl ServerCommands {
-    /// From the answer to `COMMAND`. What can't be read of it may answer anything.
+    /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed counts as able to return anything.
     pub fn of(answer: &Value) -> Self {
         let own = |command: &Command<'_>| {
             let speaks = SCRIPTS.contains(&command.name.as_str()) || command.has_any(&["module"]);
@@ -90,7 +89,7 @@ impl ServerCommands {
         }
     }
 
-    /// What this command asks.
+    /// Returns the kind of this command.
     pub fn asked(&self, head: &RequestHead) -> Asked {
         let is = |word: &str| head.is(0, word);
         match () {
@@ -104,7 +103,7 @@ impl ServerCommands {
                 Asked::NoData
             }
             () if (is("script") || is("function")) && head.is(1, "kill") => Asked::NoData,
-            // Its answer does show the functions: `Replies` holds it while a change of them is uncommitted.
+            // Its reply does show the functions, so `Replies` holds it while a change of them is uncommitted.
             () if is("function") && head.is(1, "stats") => Asked::NoData,
             () => match self.own.get(head.name(), None) {
                 Some(true) => Asked::Read,
@@ -115,42 +114,42 @@ impl ServerCommands {
     }
 }
 
-/// What an answer is, by what was asked and what it says.
+/// The properties of a reply, judged by its command and its text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Answered {
-    /// Whether it depends on no data, whatever the server holds.
+    /// Whether the reply depends on no data, whatever the server holds.
     pub reveals_nothing: bool,
-    /// Whether something may have been changed for it.
+    /// Whether the command may have changed data.
     pub changes: bool,
 }
 
 impl Answered {
-    /// An answer of which nobody knows what it is to.
+    /// A reply whose command is unknown.
     pub const ANYTHING: Answered = Answered {
         reveals_nothing: false,
         changes: true,
     };
 }
 
-/// What a connection's next answers are to.
+/// The commands that a connection's next replies belong to.
 #[derive(Debug, Default)]
 pub struct Expected {
     asked: VecDeque<Asked>,
-    /// The server has said that a transaction is open.
+    /// Whether the server has confirmed that a transaction is open.
     in_multi: bool,
-    /// Answers don't tell any more what they are to.
+    /// Whether replies can no longer be matched to commands.
     lost: bool,
 }
 
 impl Expected {
-    /// The server was sent something more that it answers once.
+    /// Records a command that was sent and has exactly one reply.
     pub fn ask(&mut self, asked: Asked) {
         if !self.lost {
             self.asked.push_back(asked);
         }
     }
 
-    /// From here on answers can't be told apart: there may be any number to a command.
+    /// Stops matching replies to commands, because a command may have any number of replies.
     pub fn lose_count(&mut self) {
         *self = Expected {
             lost: true,
@@ -158,12 +157,12 @@ impl Expected {
         };
     }
 
-    /// The connection comes with a transaction that was begun.
+    /// Records that the connection starts inside a transaction.
     pub fn begun_in_multi(&mut self) {
         self.in_multi = true;
     }
 
-    /// Takes the next whole answer, which is no push.
+    /// Judges the next whole reply, which must not be a push.
     pub fn answered(&mut self, answer: &[u8]) -> Answered {
         let Some(asked) = self.asked.pop_front() else {
             return Answered::ANYTHING;
@@ -175,7 +174,7 @@ impl Expected {
         }
     }
 
-    /// What the next answer is, of which only the beginning has come.
+    /// Judges the next reply, of which only the start has arrived.
     pub fn begins(&self) -> Answered {
         let changes = self.asked.front().is_none_or(|asked| self.changes(*asked));
         Answered {
@@ -195,10 +194,10 @@ impl Expected {
 
     fn reveals_nothing(&mut self, asked: Asked, answer: &[u8]) -> bool {
         match asked {
-            // That none is running tells that the server is busy no more.
+            // `NOTBUSY` reveals that the script has ended.
             Asked::NoData => !answer.starts_with(b"-NOTBUSY"),
             Asked::Read | Asked::Command | Asked::Anything => {
-                // Whatever else comes, that was no transaction: a command may have been renamed that ended it.
+                // Any other reply means that no transaction is open. A renamed command may have ended it.
                 self.in_multi &= answer.starts_with(b"+QUEUED\r\n") || answer.starts_with(b"-");
                 self.in_multi || is_certain_refusal(asked, answer)
             }
@@ -212,7 +211,7 @@ impl Expected {
             }
             Asked::Exec => {
                 self.in_multi = false;
-                // What its commands say stands within an array.
+                // The replies of executed commands come inside an array.
                 answer.starts_with(b"-")
             }
         }

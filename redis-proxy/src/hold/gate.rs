@@ -1,14 +1,13 @@
 //! The gate seals batches of replies, learns their offsets and releases them.
 //!
-//! Every reply passes a gate. All dedicated connections use the session's gate, and each shared connection has its own. The
-//! gate decides for batches, and a client's [`Outbox`](super::Outbox) applies that to its replies. Neither knows a socket, a
-//! task or a clock.
+//! Every reply passes a gate. All dedicated connections use the session's gate, and each shared connection has its own. The gate decides
+//! for batches, and a client's [`Outbox`](super::Outbox) applies that to its replies. Neither knows a socket, a task or a clock.
 //!
 //! ```text
 //!  join ─▶ open ─seal─▶ sealed ─fenced(point, at, round)─▶ fenced ─▶ released
 //! ```
 //!
-//! A fenced batch has four conditions. Batches meet each of them in order, and a condition that was met stays met.
+//! A batch whose barrier was answered has four conditions. Batches meet each of them in order, and a condition that was met stays met.
 //!
 //! | condition | meaning |
 //! |---|---|
@@ -17,12 +16,12 @@
 //! | indexed | The keys of all uncommitted effects up to `point` are known (H21). |
 //! | told | Caching clients have heard `round`, so they have the batch's invalidations. |
 //!
-//! **The server MUST execute the fence after every command of the batch.** Then `point` lies at or past all effects that the
-//! replies can show. On a dedicated connection a reply joins when it is received, so its command has run. On a shared one it
-//! joins when its command is sent, and the fence follows on the same connection. A fence also covers all earlier batches, so
-//! one that the server refuses only delays its batch (H25).
+//! **The server MUST execute the barrier after every command of the batch.** Then `point` lies at or past all effects that the replies can
+//! show. On a dedicated connection a reply joins when it is received, so its command has run. On a shared one it joins when its command is
+//! sent, and the barrier follows on the same connection. A barrier also covers all earlier batches, so one that the server refuses only
+//! delays its batch (H25).
 //!
-//! **So a batch is sealed before its fence is sent.** Suppose that it stayed open until the answer came. The server answers 100,
+//! **So a batch is sealed before its barrier is sent.** Suppose that it stayed open until the barrier's reply came. The server answers 100,
 //! another client's `INCR` runs up to 130, and its reply joins. It would leave at 100, while its effects are in no journal.
 
 use super::{Horizon, Round};
@@ -32,12 +31,12 @@ use redoubt_types::{BootTime, Offset};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A batch of replies that share one fence. A gate numbers its batches from 0.
+/// A batch of replies that share one barrier. A gate numbers its batches from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BatchId(u64);
 
 impl BatchId {
-    /// The number of batches before this one.
+    /// Returns the number of batches before this one.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -48,30 +47,30 @@ impl BatchId {
 pub struct Ticket(BatchId);
 
 impl Ticket {
-    /// That batch.
+    /// Returns the batch that the reply joined.
     pub fn batch(self) -> BatchId {
         self.0
     }
 }
 
-/// A fence that can't belong to the session, since the offsets of a session never go down.
+/// A barrier that can't belong to the session, since the offsets of a session never go down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the server's offset went back from {last} to {now}")]
 pub struct FenceWentBack {
-    /// The previous fence point.
+    /// The previous barrier offset.
     pub last: Offset,
-    /// This one.
+    /// The new barrier offset.
     pub now: Offset,
 }
 
 /// What a gate has released, as numbers of batches. It applies only to that gate's tickets. An old copy is safe: it releases less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Released {
-    /// Committed and present.
+    /// The end of the batches that are committed and present.
     pub(super) end: u64,
-    /// Told.
+    /// The end of the batches whose round caching clients have heard.
     pub(super) told_end: u64,
-    /// Indexed and present.
+    /// The end of the batches that are indexed and present.
     pub(super) reads_end: u64,
     /// A read is clean if no effect past this offset has touched its keys.
     pub(super) committed: Offset,
@@ -83,18 +82,18 @@ impl Released {
         ticket.0.0 < self.end.min(self.told_end) || planted::on("hold_no_hold")
     }
 
-    /// Whether those may leave whose commands changed nothing.
+    /// Whether the replies with this ticket may leave if their commands changed nothing.
     pub(super) fn unchanging(&self, ticket: Ticket) -> bool {
         ticket.0.0 < self.end
     }
 
-    /// Whether the clean reads among them may leave.
+    /// Whether the clean reads with this ticket may leave.
     pub fn clean_reads(&self, ticket: Ticket) -> bool {
         ticket.0.0 < self.reads_end
     }
 }
 
-/// The batches of one sequence of fences. See the module.
+/// The batches of one sequence of barriers, and the conditions that they wait for.
 #[derive(Debug)]
 pub struct Gate {
     open: BatchId,
@@ -111,7 +110,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// A gate that begins with this horizon.
+    /// Creates a gate that begins with this horizon.
     pub fn before(horizon: Horizon) -> Self {
         Gate {
             open: BatchId(0),
@@ -139,26 +138,26 @@ impl Gate {
         !self.open_joined
     }
 
-    /// Seals the open batch, unless it is empty or another batch waits for its fence.
+    /// Seals the open batch, unless it is empty or another batch waits for its barrier.
     pub fn seal(&mut self) -> Option<BatchId> {
         (self.open_joined && self.fenced_end == self.open).then(|| self.seal_now())
     }
 
-    /// Seals the open batch. The caller MUST send the fence only after this.
+    /// Seals the open batch. The caller MUST send the barrier only after this.
     pub fn seal_now(&mut self) -> BatchId {
         let batch = self.open;
         (self.open, self.open_joined) = (BatchId(batch.0 + 1), false);
         batch
     }
 
-    /// Gives `batch` its fence point, and also all earlier batches that have none. The caller MUST read the clock for `at`, and
-    /// begin `round`, after it has received the fence's answer.
+    /// Gives `batch` its barrier offset, and also all earlier batches that have none. The caller MUST read the clock for `at`, and begin
+    /// `round`, after it has received the barrier's reply.
     ///
     /// # Errors
-    /// When the point is below an earlier one: the session must end.
+    /// When the offset is below an earlier one. The session must then end.
     ///
     /// # Panics
-    /// When `batch` is open or fenced already, which only a bug can cause.
+    /// When `batch` is open or already has an offset, which only a bug can cause.
     pub fn fenced(
         &mut self,
         mut batch: BatchId,
@@ -186,22 +185,22 @@ impl Gate {
         Ok(())
     }
 
-    /// The journal has committed everything before `end`.
+    /// Records that the journal has committed everything before `end`.
     pub fn committed(&mut self, end: Offset) {
         self.horizon.commit(end);
         self.advance();
     }
 
-    /// This writer's lease lasts until `until` (exclusive, less its margin).
+    /// Records that this writer's lease lasts until `until` (exclusive, less its margin).
     ///
-    /// A renewal fails if another writer came in between. So it also counts for fences that were received before it.
+    /// A renewal fails if another writer came in between. So it also counts for barriers that were received before it.
     pub fn lease(&mut self, until: BootTime) {
         self.horizon.lease(until);
         self.advance();
     }
 
-    /// A quorum has confirmed a round of this epoch that was sent at `sent_at`. It counts for fences that were received strictly
-    /// earlier: with a coarse clock, an equal reading may belong to a round that was sent first.
+    /// Records that a quorum has confirmed a round of this epoch that was sent at `sent_at`. It counts for barriers that were received
+    /// strictly earlier: with a coarse clock, an equal reading may belong to a round that was sent first.
     pub fn round(&mut self, sent_at: BootTime) {
         if planted::on("h14_round_any_time")
             && let Some((_, at)) = self.present.waiting.back()
@@ -212,7 +211,7 @@ impl Gate {
         self.advance();
     }
 
-    /// All caching clients have heard `round`.
+    /// Records that all caching clients have heard `round`.
     pub fn heard(&mut self, round: Round) {
         self.heard = round;
         self.advance();
@@ -224,7 +223,7 @@ impl Gate {
         self.advance();
     }
 
-    /// What is released.
+    /// Returns the released batches.
     pub fn released(&self) -> Released {
         Released {
             end: self.committed.end.min(self.present.end),
@@ -234,7 +233,7 @@ impl Gate {
         }
     }
 
-    /// What would be released if `round` were heard.
+    /// Returns the batches that would be released if `round` were heard.
     pub(super) fn released_after(&self, round: Round) -> Released {
         let told = self.told.waiting.iter().take_while(|(_, needs)| *needs <= round);
         Released {
@@ -243,22 +242,22 @@ impl Gate {
         }
     }
 
-    /// The end of the batches that are committed and present.
+    /// Returns the end of the batches that are committed and present.
     pub fn released_end(&self) -> BatchId {
         BatchId(self.released().end)
     }
 
-    /// The end of the batches that have a fence point.
+    /// Returns the end of the batches that have a barrier offset.
     pub fn fenced_end(&self) -> BatchId {
         self.fenced_end
     }
 
-    /// What the journal has committed, as far as the gate knows.
+    /// Returns the committed end, as far as the gate knows.
     pub fn committed_end(&self) -> Offset {
         self.horizon.committed()
     }
 
-    /// What fences are compared with.
+    /// Returns the horizon that barriers are compared with.
     pub fn horizon(&self) -> Horizon {
         self.horizon
     }

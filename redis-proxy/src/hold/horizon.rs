@@ -1,4 +1,4 @@
-//! What a fence point is compared with before anything that depends on it may leave.
+//! The horizon is the progress that a barrier is compared with before its replies may leave.
 
 use redoubt_env::planted;
 use redoubt_types::{BootTime, Offset};
@@ -7,15 +7,15 @@ use redoubt_types::{BootTime, Offset};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Horizon {
     committed: Offset,
-    /// Every moment of this epoch before this one was this writer's alone, or a round that began here
-    /// succeeded: what was fenced *before* it is of the present.
+    /// Barriers that were answered *before* this time are current. The lease made this writer the only one until then, or a quorum
+    /// confirmed a round that began then.
     sole_until: BootTime,
-    /// Whether the lease says that, or rounds alone.
+    /// Whether the lease extends `sole_until`. Otherwise only rounds do.
     believes_lease: bool,
 }
 
 impl Horizon {
-    /// That of a session that begins when `committed` is committed and the lease lasts until `sole_until`.
+    /// Creates the horizon of a session that begins at the offset `committed`, with a lease until `sole_until`.
     pub fn new(committed: Offset, sole_until: BootTime) -> Self {
         Horizon {
             committed,
@@ -24,7 +24,7 @@ impl Horizon {
         }
     }
 
-    /// That of a session that begins when `committed` is committed and believes no lease.
+    /// Creates the horizon of a session that begins at the offset `committed` and trusts no lease.
     pub fn by_rounds(committed: Offset) -> Self {
         Horizon {
             committed,
@@ -33,32 +33,32 @@ impl Horizon {
         }
     }
 
-    /// The journal has committed everything before `end`.
+    /// Records that the journal has committed everything before `end`.
     pub fn commit(&mut self, end: Offset) {
         self.committed = self.committed.max(end);
     }
 
-    /// The lease lasts until `until`, by this machine's clock.
+    /// Records that the lease lasts until `until`, by this machine's clock.
     ///
-    /// A clock that stood still while the machine was paused says so long after the lease has ended. Where that may be, rounds alone
-    /// count: for these the clock only has to tell what came first in this process.
+    /// A clock that stood still while the machine was paused shows a valid lease long after it has ended. Where that can happen, only
+    /// rounds count. They use the clock only to order events in this process.
     pub fn lease(&mut self, until: BootTime) {
         if self.believes_lease || planted::on("h14_quorum_reads_by_lease") {
             self.extend(until);
         }
     }
 
-    /// Every moment of this epoch before `until` was this writer's alone.
+    /// Records that this writer was the only one from the start of its epoch until `until`.
     pub fn extend(&mut self, until: BootTime) {
         self.sole_until = self.sole_until.max(until);
     }
 
-    /// What the journal has committed.
+    /// Returns the committed end.
     pub fn committed(&self) -> Offset {
         self.committed
     }
 
-    /// Whether this writer was the only one at some moment after a fence was received at `at`.
+    /// Whether this writer was the only one at some moment after a barrier's reply was received at `at`.
     ///
     /// An earlier moment proves nothing, since the process may have been stopped in between (H14).
     pub fn is_present(&self, at: BootTime) -> bool {

@@ -1,17 +1,16 @@
-//! Which commands touch no key but those that they name.
+//! Decides which commands touch only the keys that they name.
 //!
-//! Decides by the server's own table of commands (`COMMAND`). What is not known to name all its keys is unclear (H21): a
-//! module's commands, scripts, whatever works on a whole database, a read whose keys its key specifications do not tell.
-//! Must not know a connection.
+//! It uses the server's command table (`COMMAND`). A command that is not known to name all its keys is unclear (H21). That covers modules'
+//! commands, scripts, commands on a whole database, and reads with incomplete key specifications. This module must not know a connection.
 
 use crate::commands::{ByName, Command};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
-/// What a command of the replication stream can touch.
+/// The keys that a command of the replication stream can touch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// No key but those among its arguments.
+    /// Only keys among its arguments.
     Named,
     /// No key.
     Nothing,
@@ -19,12 +18,12 @@ pub enum Effect {
     Unclear,
 }
 
-/// Commands of the stream that touch no key. Most of them are in it only.
+/// Commands of the stream that touch no key. Most of them only control the stream.
 const NOTHING: &[&str] = &[
     "exec", "multi", "ping", "publish", "replconf", "select", "spublish",
 ];
-/// Reads whose answer may tell more than their keys' values: of `PFCOUNT` also the server's cache, which it writes
-/// without an effect of its own.
+/// Reads whose reply may show more than their keys' values. `PFCOUNT` also shows the server's cache, which it writes without an effect of
+/// its own.
 const NOT_ONLY_THEIR_KEYS: &[&str] = &["pfcount"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,14 +39,14 @@ pub struct Keyed {
 }
 
 impl Keyed {
-    /// From the answer to `COMMAND`. What can't be read of it is unclear.
+    /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is unclear.
     pub fn of(answer: &Value) -> Self {
         Keyed {
             commands: ByName::of(answer, kind_of),
         }
     }
 
-    /// What this command of the stream can touch.
+    /// Returns the keys that this command of the stream can touch.
     pub fn effect(&self, args: &[&[u8]]) -> Effect {
         let [name, rest @ ..] = args else {
             return Effect::Unclear;
@@ -68,16 +67,16 @@ impl Keyed {
     }
 }
 
-/// What a command does with the keys that it names; `None` if it may touch others, or names none.
+/// Returns whether a command reads or writes the keys that it names. `None` if it may touch others, or names none.
 fn kind_of(command: &Command<'_>) -> Option<Kind> {
-    /// Its keys can't be told from its arguments by position, so there may be some beside them.
+    /// With these flags, a read may use keys that its argument positions don't show.
     const MORE_THAN_NAMED: &[&str] = &["movablekeys", "module", "blocking", "may_replicate"];
     let specifications = command.key_specifications();
     let unclear = command.has_any(&["module"]) || specifications.iter().any(says_less_than_all);
     if !command.names_keys() || unclear {
         None
     } else if command.has_any(&["write"]) {
-        // All of their arguments count, wherever the keys are.
+        // All arguments of a write count as keys, so their positions don't matter.
         Some(Kind::Writes)
     } else {
         let reads = command.has_any(&["readonly"])
@@ -87,7 +86,7 @@ fn kind_of(command: &Command<'_>) -> Option<Kind> {
     }
 }
 
-/// Whether a key specification tells of something that is no key, or not of all keys.
+/// Whether a key specification includes an argument that is not a key, or omits some keys.
 fn says_less_than_all(spec: &Value) -> bool {
     let fields = spec.as_array().unwrap_or_default();
     let at = fields.iter().position(|f| f.as_str() == Some("flags"));

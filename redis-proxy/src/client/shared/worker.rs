@@ -1,12 +1,11 @@
-//! The worker: one task that moves the bytes of all clients of a shared connection.
+//! The worker is one task that moves the bytes of all clients of a shared connection.
 //!
-//! Decides when what is read and sent. Promises that nothing is written to a client that its flight's fence does not
-//! release, that each client's commands are executed and answered in order, also over a move to a connection of its own,
-//! and that a client whose command's outcome can't be known is dropped. A read never passes an earlier write of its
-//! client: both take the same connection, in order.
+//! It decides when to read and send. A client gets only replies that their batch's barrier has released. Each client's commands are
+//! executed and answered in order, even across a move to a dedicated connection. A client is dropped if the outcome of its command is
+//! unknown. A read never overtakes the same client's earlier write, because both use the same connection in order.
 //!
-//! `fly` reads the clients and sends, `receive` reads the server, `serve` writes to the clients, `spare` keeps connections for
-//! those who will need their own, `drain` ends what there is when the proxy is to stop.
+//! `fly` reads the clients and sends batches, `receive` reads the server, and `serve` writes to the clients. `spare` keeps dedicated
+//! connections ready, and `drain` finishes the clients when the proxy stops.
 
 mod drain;
 mod fly;
@@ -46,8 +45,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How often it is looked who has waited too long, within a release deadline: a timer for each flight would cost more than
-/// the flight.
+/// How many times per release deadline the worker looks for overdue clients. A timer for each batch would cost more than the batch.
 const CHECKS_PER_DEADLINE: u32 = 16;
 
 /// A copy of the number of bytes that a worker owes its clients, for monitoring.
@@ -55,7 +53,7 @@ const CHECKS_PER_DEADLINE: u32 = 16;
 pub(crate) struct Total(Arc<AtomicUsize>);
 
 impl Total {
-    /// The number.
+    /// Returns the number of bytes.
     pub(crate) fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
@@ -66,70 +64,69 @@ pub(in crate::client) struct Worker {
     common: Arc<Common>,
     session: Arc<Session>,
     arrivals: mpsc::Receiver<Arrival>,
-    /// What its clients speak.
+    /// The RESP version of this worker's clients.
     protocol: Protocol,
-    /// The way to the worker of those who speak otherwise.
+    /// The channel to the worker for the other RESP version.
     other: mpsc::Sender<Arrival>,
-    /// Clients with connections of their own; those that need them no more come back.
+    /// The tasks of clients on dedicated connections. Each returns its client if that goes back to sharing.
     away: FuturesUnordered<Task<Option<Arrival>>>,
-    /// Connections that are ending, or on their way to the other worker.
+    /// The tasks that close clients, or pass them to the other worker.
     ending: FuturesUnordered<Task<()>>,
     guests: Slab<Guest>,
     next_id: u64,
     ready: Arc<Ready>,
-    /// Keys of those to be looked at in this round.
+    /// The keys of the clients to poll in this round.
     listed: Vec<usize>,
-    /// Those that have to wait with what they send, in the order in which they will be read.
+    /// The clients that wait to send, in the order in which they will be read.
     deferred: VecDeque<Slot>,
-    /// Scripts of the flight that is made up, and whose they are.
+    /// The scripts of the batch that is being filled, with their clients.
     scripts: Vec<(Slot, Bytes)>,
-    /// Whether the last flight had any.
+    /// Whether the last batch had scripts.
     flew_scripts: bool,
-    /// Whether the last flight asked, for a script that waits, if the server is free.
+    /// Whether the last batch checked that the server is free, for a waiting script.
     probed: bool,
     link: Link,
     plain: Arc<Plain>,
     flights: Flights,
     outbound: BytesMut,
-    /// What is read goes here first: an idle client keeps no buffer.
+    /// The buffer for every read, so that an idle client needs none.
     scratch: Box<[u8]>,
     horizon: Watched<Horizon>,
     indexed: Watched<Offset>,
-    /// The last round of clients that cache which was heard.
+    /// The last round that all caching clients have heard.
     heard: Watched<Round>,
-    /// What the server says while a script keeps it busy.
+    /// The server's error while a script keeps it busy.
     busy: Watched<Option<Busy>>,
     patience: Patience,
-    /// When a fence is to be asked for again.
+    /// The timer for repeating a barrier.
     again: Option<Timer>,
     turn: Turn,
     paused: pause::Watcher,
-    /// Commands that are not to be sent now: a client with one of them gets a connection of its own to wait at.
+    /// The commands that a write pause holds back. A client that sends one waits on a dedicated connection.
     held_writes: Option<Arc<Writes>>,
-    /// When it is a stall that nothing can be sent, and what had landed when that was asked for.
+    /// The timer that detects a stall. `stall_landed` is the number of completed batches when it was set.
     stall: Option<Timer>,
     stall_landed: Option<u64>,
-    /// Nothing can be sent for longer than usual: those who wait are listened to.
+    /// Whether sending has been blocked for unusually long. Waiting clients are then read ahead.
     stalled: bool,
-    /// Those who are to be listened to in a stall.
+    /// The clients to read ahead during a stall.
     ahead: Vec<Slot>,
-    /// When an idle connection is used lest it be closed.
+    /// The timer for using an idle connection, so that the server does not close it.
     idle: Option<Timer>,
-    /// Bytes that all clients are owed.
+    /// The bytes owed to all clients.
     owed: usize,
     total: Total,
-    /// For clients that need a connection of their own.
+    /// Connections for clients that will need a dedicated one.
     spares: Vec<Proven>,
     sparing: Option<Task<Option<Proven>>>,
     deadline: Option<Timer>,
-    /// Ready when the proxy is to stop.
+    /// Becomes ready when the clients must leave.
     drain: BoxFuture<'static, ()>,
     draining: bool,
 }
 
 impl Worker {
-    /// A worker of `session` for the clients that come through `arrivals`. Those that speak another version of RESP later
-    /// are given to `other`.
+    /// Creates a worker of `session` for the clients from `arrivals`. A client that changes its RESP version goes to `other`.
     pub(in crate::client) fn new(
         common: Arc<Common>,
         session: Arc<Session>,
@@ -185,20 +182,20 @@ impl Worker {
         }
     }
 
-    /// Serves until the session is over. Every client's connection is dropped then. It does not end because it has no clients,
-    /// when the proxy is to stop: some may still come from the other worker.
+    /// Serves until the session is over, and then drops every client's connection. While the proxy stops, the worker keeps running even
+    /// without clients, since the other worker may still send some.
     pub(in crate::client) async fn run(mut self) {
         let session = Arc::clone(&self.session);
-        // Whoever waits for this worker must not wait for ever, however it ends.
+        // However the worker ends, nothing may wait for it for ever.
         let end = session.end_with_guard("nobody serves those who share a connection any more");
-        // When the proxy stops, the worker ends with its last client, while the session still has bytes to commit.
+        // When the proxy stops, the worker is dropped after its last client, while the session still has bytes to commit.
         let _end = end.unless(self.common.draining.clone());
         if self.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
-            // A thread may get its first client when the server takes no more connections.
+            // Connect now: a thread may get its first client when the server accepts no more connections.
             self.make_link();
         }
         let mut over = pin!(session.wait_end());
-        // It yields by its own count of rounds: a budget per socket call would end a round within a flight.
+        // The worker yields by its own count of rounds. The runtime's budget per socket call would end a round in the middle of a batch.
         let serve = poll_fn(|cx| {
             if over.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(());
@@ -211,7 +208,7 @@ impl Worker {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) {
-        // Before the list is taken, or a client that is listed in between would wake nobody.
+        // Register before taking the list, or a client that is listed in between would wake no task.
         self.ready.register(cx.waker());
         if !self.draining && self.drain.as_mut().poll(cx).is_ready() {
             self.begin_drain();
@@ -240,7 +237,7 @@ impl Worker {
         self.total.0.store(self.owed, Ordering::Relaxed);
     }
 
-    /// Takes clients in: new ones, and those that come back.
+    /// Admits new and returning clients.
     fn take_arrivals(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         while let Poll::Ready(Some(())) = self.ending.poll_next_unpin(cx).map(|e| e.map(drop)) {}
@@ -250,7 +247,7 @@ impl Worker {
                     self.admit(arrival);
                 } else {
                     let other = self.other.clone();
-                    // Should that worker be gone, so is the session.
+                    // If the other worker is gone, the session is over too.
                     let handed = async move { drop(other.send(arrival).await) };
                     self.ending.push(self.common.env.spawn(handed));
                 }
@@ -267,7 +264,7 @@ impl Worker {
     fn admit(&mut self, mut arrival: Arrival) {
         arrival.permit.enter(&self.session.presence);
         if matches!(self.link, Link::Unasked) {
-            // No earlier: not every session has clients of each kind.
+            // Connect only now, since not every session has clients of both RESP versions.
             self.make_link();
         }
         let entry = self.guests.vacant_entry();
@@ -300,7 +297,7 @@ impl Worker {
         }
     }
 
-    /// Drops those whose answers have been held, or whose commands have waited, past the deadline.
+    /// Drops the clients whose replies were held, or whose commands have waited, past the deadline.
     fn poll_deadline(&mut self, cx: &mut Context<'_>) {
         let deadline = self.common.options.release_deadline;
         loop {
@@ -330,7 +327,7 @@ impl Worker {
         });
     }
 
-    /// Takes a client out. Every client leaves this way, so that `owed` stays right.
+    /// Removes a client. Every client leaves this way, so that `owed` stays right.
     fn remove_guest(&mut self, key: usize) -> Guest {
         let guest = self.guests.remove(key);
         self.owed -= guest.outbox.len();

@@ -73,7 +73,7 @@ fn catches_a_script_that_is_believed() {
     );
 }
 
-/// A server as far as it matters here: what it answers, and whether that depends on data.
+/// A model of a server: its replies, and whether they depend on data.
 #[derive(Default)]
 struct Server {
     busy: bool,
@@ -83,7 +83,7 @@ struct Server {
 }
 
 impl Server {
-    /// The answer, and whether anything was executed for it.
+    /// Returns the reply, and whether anything was executed.
     fn answer(&mut self, asked: Asked, says: &'static str) -> (String, bool) {
         match asked {
             Asked::NoData => ("+OK\r\n".to_owned(), false),
@@ -138,8 +138,8 @@ fn asked() -> impl Strategy<Value = Asked> {
 }
 
 proptest! {
-    /// Whatever scripts say, and whenever the server becomes busy or free: what reveals nothing was not executed. And a busy
-    /// server's answers reveal nothing, but for those to scripts outside of a transaction.
+    /// A reply that counts as revealing nothing never belongs to an executed command, whatever scripts return and whenever the server is
+    /// busy. All replies of a busy server count as revealing nothing, except those to scripts outside a transaction.
     #[test]
     fn what_reveals_nothing_was_not_executed(
         steps in prop::collection::vec((asked(), any::<bool>(), any::<bool>(), 0usize..5, 0usize..4), 1..60),

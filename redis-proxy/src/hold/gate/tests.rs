@@ -9,7 +9,7 @@ fn off(n: u64) -> Offset {
     Offset::new(n)
 }
 
-/// A gate with one batch fenced at `point`, its answer received at `ms`.
+/// Returns a gate with one batch, whose barrier returned `point` at `ms`.
 fn gate_with(committed: u64, lease_until: u64, point: u64, ms: u64) -> (Gate, BatchId) {
     let mut gate = Gate::before(Horizon::new(off(committed), at(lease_until)));
     let batch = gate.join().batch();
@@ -120,7 +120,7 @@ fn h14_a_renewal_that_ended_before_the_fence_came_proves_nothing() {
 
 #[test]
 fn h14_the_process_may_sleep_between_the_release_and_the_write() {
-    // Released in time, delivered late: the watermark does not go back when the lease lapses later.
+    // Released in time and delivered late: a later lapse of the lease does not undo a release.
     let (gate, batch) = gate_with(100, 1000, 100, 999);
     assert!(is_released(&gate, batch));
 }
@@ -160,16 +160,16 @@ fn a_long_outage_delays_no_clean_read() {
     }
 }
 
-/// What happens to a cell on a virtual machine.
+/// An event in the life of a cell on a virtual machine.
 #[derive(Clone, Debug)]
 enum Fate {
-    /// A read is executed, and its fence received at once.
+    /// A read is executed, and its barrier is answered at once.
     Read,
     /// The lease is renewed, unless another writer has come.
     Renew,
     /// A round begins; it ends with the next `Answer`.
     Ask,
-    /// The round that is on its way reaches the journal.
+    /// The round in flight reaches the journal.
     Answer,
     /// Another cell asks for the lease.
     Claim,
@@ -195,7 +195,7 @@ proptest! {
         ], 0..60),
     ) {
         let mut gate = Gate::before(Horizon::by_rounds(off(0)));
-        // The world's time, and what of it the cell's clock has missed.
+        // The real time, and how much of it the cell's clock has missed.
         let (mut time, mut lost) = (1000u64, 0u64);
         let (mut lease_end, mut taken) = (time + LEASE, false);
         let mut asked: Option<BootTime> = None;

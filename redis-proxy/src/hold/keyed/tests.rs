@@ -1,7 +1,7 @@
 use super::*;
 use bytes::Bytes;
 
-/// An entry of `COMMAND`: name, flags, the first key's place, subcommands.
+/// Returns an entry of `COMMAND` with this name, flags, position of the first key, and subcommands.
 pub(crate) fn entry(name: &str, flags: &[&'static str], first: i64, subcommands: Vec<Value>) -> Value {
     let flags = flags.iter().map(|f| Value::Simple((*f).into())).collect();
     Value::Array(vec![
@@ -18,7 +18,7 @@ pub(crate) fn entry(name: &str, flags: &[&'static str], first: i64, subcommands:
     ])
 }
 
-/// A read whose only key specification has these flags.
+/// Returns a read whose only key specification has this flag.
 fn with_spec(name: &str, flag: &'static str) -> Value {
     let Value::Array(mut fields) = entry(name, &["readonly"], 1, vec![]) else {
         unreachable!("it is an array");
@@ -33,7 +33,7 @@ fn with_spec(name: &str, flag: &'static str) -> Value {
     Value::Array(fields)
 }
 
-/// As Redis 7 describes some of its commands.
+/// Returns a table of some commands, as Redis 7 describes them.
 pub(crate) fn some() -> Keyed {
     Keyed::of(&Value::Array(vec![
         entry("get", &["readonly", "fast"], 1, vec![]),

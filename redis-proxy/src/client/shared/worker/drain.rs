@@ -1,7 +1,7 @@
-//! The end of what clients of a shared connection have sent, when the proxy is to stop.
+//! Drains the shared clients when the proxy stops.
 //!
-//! Promises that what they had sent by then is executed and answered, that nothing else is, and that each is ended when it
-//! has its answers.
+//! The commands that they have sent by then are executed and answered, and later ones are not. Each client is closed once it has its
+//! replies.
 
 use super::super::flights::Slot;
 use super::super::guest::Then;
@@ -12,19 +12,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 impl Worker {
-    /// The proxy is to stop: reads what clients have sent by now. Nothing that they send later is read.
+    /// Begins to drain: reads what the clients have sent so far. Later input is not read.
     pub(super) fn begin_drain(&mut self) {
         self.draining = true;
         let keys: Vec<usize> = self.guests.iter().map(|(key, _)| key).collect();
         keys.into_iter().for_each(|key| self.read_last(key));
     }
 
-    /// Reads what a client has sent by now, and lists it for that being taken.
+    /// Reads what a client has sent so far, and lists the client for sending.
     pub(super) fn read_last(&mut self, key: usize) {
         let guest = &mut self.guests[key];
         let waker = Waker::from(Arc::clone(&guest.signal));
         let cx = &mut Context::from_waker(&waker);
-        // Its end, or that it is gone, is found out when it is written to.
+        // The next write detects a client that has closed or is gone.
         while guest.input.len() < CLIENT_READ_BYTES_MAX
             && let Poll::Ready(Some(1..)) = read_into(guest, &mut self.scratch, cx)
         {}
@@ -32,7 +32,7 @@ impl Worker {
         self.defer(slot);
     }
 
-    /// Ends those who have nothing to send, and so need not wait until something can be sent.
+    /// While draining, closes the clients that have nothing to send. They need not wait for the connection.
     pub(super) fn end_idle(&mut self) -> bool {
         if !self.draining {
             return false;

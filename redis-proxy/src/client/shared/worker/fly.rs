@@ -1,7 +1,7 @@
-//! Flights begin here: clients are read, and what they say is sent.
+//! Reads the shared clients, and sends their commands in pipeline batches.
 //!
-//! Promises that each client's commands are sent in order, whole, and none before its turn; and that who waits because
-//! nothing can be sent is still listened to, if only to learn that it needs a connection of its own, or is gone.
+//! Each client's commands are sent in order, whole, and not before their turn. While nothing can be sent, a waiting client is still read,
+//! to detect that it needs a dedicated connection or has left.
 
 use super::super::flights::Slot;
 use super::super::guest::{Guest, Taken, Then};
@@ -20,12 +20,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 impl Worker {
-    /// Reads those that may be read, and sends what they say as one flight.
+    /// Reads the clients that may be read, and sends their commands as one batch.
     pub(super) fn fly(&mut self, cx: &mut Context<'_>) -> bool {
         let turn = self.turn.poll(cx).is_ready();
         let paused = self.paused.poll(cx);
         self.held_writes = self.paused.held_writes(paused);
-        // Nothing follows a script before that has ended: the server would not read it while the script keeps it busy.
+        // Send nothing after a script until it has ended, because the server would not read it while the script runs.
         let in_the_air_max = if self.flew_scripts || self.probed {
             1
         } else {
@@ -40,7 +40,7 @@ impl Worker {
             self.wait_for_pause(cx);
             progress |= self.end_idle();
         } else if let Some(busy) = self.busy.follow(cx) {
-            // Each once: who has more to say is listed again.
+            // Visit each client once. A client with more input is listed again.
             for _ in 0..self.deferred.len() {
                 if let Some(slot) = self.deferred.pop_front() {
                     progress |= self.refuse(slot, &busy);
@@ -49,7 +49,7 @@ impl Worker {
             self.ahead.clear();
             self.ahead.extend(&self.deferred);
         } else if can_fly && !stalled {
-            // Those that are read may be let go, which is to be looked at.
+            // Reading a client may close or move it, which needs another round.
             progress |= !self.deferred.is_empty();
             self.board();
             if self.flights.in_the_air() == 0 {
@@ -62,10 +62,10 @@ impl Worker {
         progress | self.write_link(cx)
     }
 
-    /// Fills a flight from the listed clients, and seals it unless it is empty.
+    /// Fills a batch from the listed clients, and seals it unless it is empty.
     ///
-    /// A script waits for one fence unless the server has just answered. Another connection's script may be running, and a
-    /// `-BUSY` in reply to a script must be held until that ends.
+    /// A script waits for one barrier unless the server has just answered. Another connection's script may be running, and a `-BUSY` in
+    /// reply to a script must be held until that ends.
     fn board(&mut self) {
         let is_free = self.probed || self.session.hold.server_is(self.common.env.now()) == ServerIs::Free;
         let (mut script_bytes, mut waiting) = (0, Vec::new());
@@ -88,9 +88,9 @@ impl Worker {
         }
     }
 
-    /// Answers what a client that is not listed any more has to say as the busy server does, which gets nothing of it: the
-    /// script may be on the very connection that clients share, and nobody's commands are to wait behind it. What came after the
-    /// server was asked is listed again, until it has said once more that it is busy. Returned is whether anything was done.
+    /// Refuses the commands of a client that was taken off the list, as the busy server would. The server gets none of them, because the
+    /// script may be running on the shared connection, and no command should wait behind it. Input that arrived after the last barrier
+    /// waits until the server reports again that it is busy. Returns whether it made progress.
     fn refuse(&mut self, slot: Slot, busy: &Busy) -> bool {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return false;
@@ -98,7 +98,7 @@ impl Worker {
         guest.deferred = false;
         guest.waits_since = None;
         if guest.unanswered > 0 {
-            // It is looked at again when it has been answered.
+            // The client is listed again once it has its replies.
             guest.is_full = true;
             return true;
         }
@@ -147,7 +147,7 @@ impl Worker {
         true
     }
 
-    /// Nobody is read while clients have paused each other: what they say may wait for any time.
+    /// Waits out a CLIENT PAUSE. No client is read, and their commands have no deadline.
     fn wait_for_pause(&mut self, cx: &mut Context<'_>) {
         for slot in &self.deferred {
             if let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == *slot) {
@@ -159,7 +159,7 @@ impl Worker {
         }
     }
 
-    /// Sends the scripts of a flight, behind everything else in it. Who has sent one is read on with the next flight.
+    /// Sends the scripts of a batch, after all its other commands. Their clients are read again for the next batch.
     fn send_scripts(&mut self) {
         if !self.outbound.is_empty() || !self.scripts.is_empty() {
             self.flew_scripts = !self.scripts.is_empty();
@@ -171,22 +171,22 @@ impl Worker {
         }
     }
 
-    /// Ends a flight, or asks again for the fence of one that has landed.
+    /// Ends a batch, or repeats the barrier of a completed one.
     pub(super) fn send_fence(&mut self) {
         let asked = self.session.mark(self.common.env.now());
         self.flights.seal(asked, &mut self.outbound);
     }
 
-    /// Asks for a fence on a connection that has been idle, lest the server close it.
+    /// Sends a barrier on an idle connection, so that the server does not close it.
     fn keep_link(&mut self, cx: &mut Context<'_>) {
-        // Where nothing is shared, it may be that no fence would be given.
+        // If no client shares, the server may refuse barriers on this connection.
         let shares = !self.plain.is_empty();
         if shares && self.poll_pause(cx, |worker| &mut worker.idle, SHARED_FENCE_EVERY) {
             self.send_fence();
         }
     }
 
-    /// Whether the pause that is kept in `timer` is over; it begins when there is none.
+    /// Whether `timer` has expired. Starts it with `pause` if it is not running.
     fn poll_pause(
         &mut self,
         cx: &mut Context<'_>,
@@ -214,7 +214,7 @@ impl Worker {
                     progress = true;
                 }
                 Poll::Ready(_) => {
-                    // What the server sent before it closed is still to be read.
+                    // The server's replies from before it closed must still be read.
                     self.outbound.clear();
                     self.link.stop_writing();
                     return true;
@@ -225,8 +225,8 @@ impl Worker {
         progress
     }
 
-    /// Takes commands of a client that is not listed any more, as many as there may be. With `scripts_wait`, it stops at a script
-    /// and adds the client there.
+    /// Takes as many commands as allowed from a client that was taken off the list. With `scripts_wait`, it stops at a script and adds the
+    /// client there.
     fn read(&mut self, slot: Slot, mut scripts_wait: Option<&mut Vec<Slot>>) {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
@@ -244,7 +244,7 @@ impl Worker {
         loop {
             guest.is_full = !guest.has_room();
             if guest.is_full {
-                // It is looked at again when it has been answered, or written to.
+                // The client is listed again after it gets a reply or a write.
                 return;
             }
             if self.outbound.len() >= FLIGHT_BYTES_MAX {
@@ -297,8 +297,8 @@ impl Worker {
         }
     }
 
-    /// Whether it takes longer than it should that a flight lands, or that one can begin: a script keeps the server busy, or the
-    /// connection is being made. Nothing is sent behind such a flight: it would wait for as long as the script runs.
+    /// Whether completing or starting a batch takes too long, because a script keeps the server busy or the connection is being opened.
+    /// Nothing is sent behind a stalled batch, since it would wait as long as the script runs.
     fn poll_stall(&mut self, cx: &mut Context<'_>, can_fly: bool) -> bool {
         let landed = self.flights.landed();
         let waits = self.flights.in_the_air() > 0 || (!can_fly && !self.deferred.is_empty());
@@ -313,19 +313,19 @@ impl Worker {
         while self.poll_pause(cx, |worker| &mut worker.stall, STALL_AFTER) {
             if self.stall_landed == Some(landed) {
                 self.stalled = true;
-                // It may be a script that keeps the server busy, on this very connection.
+                // A script may be keeping the server busy, even on this connection.
                 self.session.hold.ask_for_fence();
                 self.ahead.clear();
                 self.ahead.extend(&self.deferred);
                 return true;
             }
-            // Something has come since: it begins anew.
+            // A batch has completed since the timer was set, so start again.
             self.stall_landed = Some(landed);
         }
         false
     }
 
-    /// Listens to those who have to wait in a stall.
+    /// Reads ahead on the clients that wait during a stall.
     fn look_ahead(&mut self) -> bool {
         let ahead = std::mem::take(&mut self.ahead);
         for slot in &ahead {
@@ -334,8 +334,8 @@ impl Worker {
         !ahead.is_empty()
     }
 
-    /// Reads a little of a client that has to wait. What it says counts for the deadline as an answer does. Whoever sent it may
-    /// be gone long since, and nothing of it has been executed.
+    /// Reads a little from a waiting client. Its commands count for the deadline, as held replies do. The client may have left long ago,
+    /// and none of them has been executed.
     fn look(&mut self, slot: Slot) {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
@@ -351,7 +351,7 @@ impl Worker {
                     guest.then = Then::Ends;
                     return self.let_go(slot);
                 }
-                // It is seen again when what came before it was taken.
+                // The close is read again after the earlier bytes were taken.
                 Some(0) => break,
                 Some(_) => {}
                 None => {
@@ -360,21 +360,21 @@ impl Worker {
                 }
             }
         }
-        // Before the server's commands are known nothing is plain, which is no reason to move.
+        // Until the server's commands are known, none is plain. That is no reason to move.
         if guest.unanswered == 0 && !self.plain.is_empty() {
             guest.look(&self.plain);
         }
         if guest.may_go() {
             return self.let_go(slot);
         }
-        // Behind an answer of its own it waits as long as that takes, as it would at the server.
+        // A client that waits for its own earlier reply has no deadline, as at the server.
         if guest.unanswered == 0 && (!guest.input.is_empty() || guest.next.is_some()) {
             guest.waits_since.get_or_insert(self.common.env.now());
         }
     }
 }
 
-/// Reads into a client's input. The number of bytes; 0 at its end, `None` when its connection has failed.
+/// Reads into a client's input. Returns the number of bytes: 0 when the client has closed, and `None` when its connection has failed.
 pub(super) fn read_into(guest: &mut Guest, scratch: &mut [u8], cx: &mut Context<'_>) -> Poll<Option<usize>> {
     let mut buffer = ReadBuf::new(scratch);
     Pin::new(&mut guest.conn).poll_read(cx, &mut buffer).map(|read| {

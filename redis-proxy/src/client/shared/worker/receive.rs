@@ -1,6 +1,6 @@
-//! The worker's side towards the server: the connection is made and read.
+//! Opens and reads the worker's connection to the server.
 //!
-//! Promises that whoever waits for an answer on a connection that is lost is dropped.
+//! When the connection is lost, every client that waits for a reply on it is dropped.
 
 use super::super::flights::{Arrived, OutOfStep, Slot};
 use super::super::link::Link;
@@ -16,16 +16,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// What came of a fence.
+/// The reply to a barrier.
 struct Fence {
     flight: BatchId,
     answer: Value,
-    /// What had been passed on when it was asked for.
+    /// The mark of what had been forwarded when the barrier was sent.
     asked: Mark,
 }
 
 impl Worker {
-    /// Makes the connection, or reads it, and takes in what the server says.
+    /// Opens the connection, or reads it and processes the server's replies.
     pub(super) fn read_link(&mut self, cx: &mut Context<'_>) -> bool {
         if let Poll::Ready((plain, keyed)) = self.link.poll_made(cx) {
             self.plain = plain;
@@ -47,7 +47,7 @@ impl Worker {
                 return true;
             }
         }
-        // A reading of the clock after what was received: H14 counts from here.
+        // Read the clock after receiving: H14 counts from this time.
         let now = self.common.env.now();
         let (mut fences, mut may_go_on) = (Vec::new(), Vec::new());
         let guests = &mut self.guests;
@@ -81,16 +81,16 @@ impl Worker {
         fences.into_iter().all(|fence| self.take_fence(&fence, now))
     }
 
-    /// Takes in the answer to a fence; false when it has ended the session.
+    /// Processes the reply to a barrier. Returns false if that has ended the session.
     fn take_fence(&mut self, fence: &Fence, now: BootTime) -> bool {
         let meaning = match planted::held("pause_before_fence") {
-            // As if it were not reached: it is asked again.
+            // Act as if the server were unreachable, so that the barrier is repeated.
             true => Meaning::NotYet,
             false => meaning_of(&self.session, &fence.answer),
         };
         self.session.asked(&meaning, fence.asked, now);
         if let Meaning::Busy(_) = meaning {
-            // What depends on no data may leave.
+            // Replies that depend on no data may leave.
             for slot in self.flights.slots_until(fence.flight) {
                 self.serve(slot);
             }
@@ -109,14 +109,14 @@ impl Worker {
         fenced.map_err(|reason| self.session.end(reason)).is_ok()
     }
 
-    /// Nobody knows any more whose the answers are: those since the last fence are given to nobody.
+    /// Handles replies that no longer match their commands. All replies since the last barrier are discarded.
     fn fall_out_of_step(&mut self, error: &OutOfStep, now: BootTime) -> bool {
         tracing::warn!(%error, "the connection that clients share is out of step");
         for slot in self.flights.distrust() {
             self.drop_guest(slot);
         }
         self.lose_link("it is out of step");
-        // A server that never gives a fence is not waited for, whatever it says instead.
+        // Don't wait for ever for a server that never answers a barrier properly.
         match self.patience.point(Meaning::Failed(error.to_string()), now) {
             Ok(_) => true,
             Err(reason) => {
@@ -126,14 +126,14 @@ impl Worker {
         }
     }
 
-    /// Drops a client as it is, if it is still there.
+    /// Drops a client at once, if it is still there.
     pub(super) fn drop_guest(&mut self, slot: Slot) {
         if self.guests.get(slot.key).is_some_and(|g| g.slot == slot) {
             self.remove_guest(slot.key);
         }
     }
 
-    /// Drops those whose commands' outcomes can't be known, and begins to make another connection.
+    /// Drops the clients whose commands have an unknown outcome, and starts opening another connection.
     fn lose_link(&mut self, why: &str) {
         tracing::info!(why, "the connection that clients share is lost");
         self.flights.cut();
@@ -145,7 +145,7 @@ impl Worker {
         self.make_link();
     }
 
-    /// Begins to make a connection.
+    /// Starts opening a connection.
     pub(super) fn make_link(&mut self) {
         let (session, env) = (Arc::clone(&self.session), self.common.env.clone());
         self.link = Link::make(session, self.protocol, env);

@@ -1,6 +1,6 @@
-//! The worker's side towards the clients: what is released is written, and who has had all its answers may go.
+//! Writes released replies to the shared clients, and closes or moves a client once it has all its replies.
 //!
-//! Promises that nothing is written that its flight's fence does not release.
+//! A client gets only replies that their batch's barrier has released.
 
 use super::super::flights::Slot;
 use super::super::guest::Then;
@@ -33,7 +33,7 @@ impl EarlyRelease for Session {
 }
 
 impl Worker {
-    /// Writes what the journal's progress releases, and asks again for a fence that was not given.
+    /// Writes the replies that the journal's progress releases, and repeats a barrier that failed.
     pub(super) fn release(&mut self, cx: &mut Context<'_>) -> bool {
         if self.flights.is_holding() {
             self.flights
@@ -44,7 +44,7 @@ impl Worker {
             self.serve(slot);
             progress = true;
         }
-        // A worker that holds nothing sleeps through the commits of others.
+        // A worker that holds no replies need not wake for commits.
         if self.flights.is_holding() {
             self.horizon.wake_on_change(cx);
             self.heard.wake_on_change(cx);
@@ -66,7 +66,7 @@ impl Worker {
         progress
     }
 
-    /// Looks at each client that has something to do.
+    /// Serves each client that is ready.
     pub(super) fn serve_listed(&mut self) -> bool {
         let mut listed = std::mem::take(&mut self.listed);
         self.ready.take(&mut listed);
@@ -83,7 +83,7 @@ impl Worker {
         any
     }
 
-    /// Writes what a client may have, and lists it for being read; or ends or moves it.
+    /// Writes a client's released replies. Then lists it for reading, or closes or moves it.
     pub(super) fn serve(&mut self, slot: Slot) {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
@@ -113,7 +113,8 @@ impl Worker {
                 }
                 Poll::Pending => {
                     if matches!(guest.then, Then::Stays) && guest.is_choked() {
-                        // It may take nothing before it has sent all that it wants to: a server keeps answers for as long.
+                        // The client may not read until it has sent all its commands. On a dedicated connection the server buffers its
+                        // replies that long.
                         guest.then = Then::Moves(None);
                     }
                     break;
@@ -128,7 +129,7 @@ impl Worker {
         }
     }
 
-    /// Lists a client for being read as soon as that may be.
+    /// Lists a client to be read as soon as possible.
     pub(super) fn defer(&mut self, slot: Slot) {
         let guest = &mut self.guests[slot.key];
         if !guest.deferred {
@@ -136,12 +137,12 @@ impl Worker {
             self.deferred.push_back(slot);
         }
         if self.stalled {
-            // It has something to say, which may be what ends the stall.
+            // The client has input, which may be the command that ends the stall.
             self.ahead.push(slot);
         }
     }
 
-    /// Ends or moves a client: see [`Guest::may_go`](super::super::guest::Guest::may_go).
+    /// Closes or moves a client: see [`Guest::may_go`](super::super::guest::Guest::may_go).
     pub(super) fn let_go(&mut self, slot: Slot) {
         let mut guest = self.remove_guest(slot.key);
         let env = self.common.env.clone();

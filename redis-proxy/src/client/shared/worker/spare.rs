@@ -1,7 +1,7 @@
-//! Connections that are kept for clients who will need one of their own.
+//! Keeps spare connections for clients that will need a dedicated one.
 //!
-//! Also while a script keeps the server busy, and nothing can be proven (H11), it must be possible to end that script: so the
-//! last of them is for whoever wants to do just that.
+//! No connection can be proven while a script keeps the server busy (H11), but clients must still be able to kill that script. So the last
+//! spare is reserved for that.
 
 use super::Worker;
 use crate::upstream::{Proven, prove_for_client};
@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 impl Worker {
-    /// A connection for a client that needs its own for `first`, if there is one for it.
+    /// Takes a spare for a client whose next command is `first`, if one is available to it.
     pub(super) fn take_spare(&mut self, first: Option<&RequestHead>) -> Option<Proven> {
-        // The server may have closed some since they were last looked at.
+        // The server may have closed some spares since the last check.
         self.watch_spares(&mut Context::from_waker(Waker::noop()));
         let for_anyone = self.spares.len() > 1 || first.is_some_and(ends_a_script);
         if for_anyone { self.spares.pop() } else { None }
@@ -51,13 +51,13 @@ impl Worker {
         if let Poll::Ready(made) = Pin::new(sparing).poll(cx) {
             self.sparing = None;
             self.spares.extend(made.flatten());
-            // Watched, or tried again.
+            // Poll again, to watch the new spare or to retry.
             cx.waker().wake_by_ref();
         }
     }
 }
 
-/// Whether a busy server takes the command because it ends what keeps it busy.
+/// Whether the command kills the running script. A busy server accepts such a command.
 fn ends_a_script(head: &RequestHead) -> bool {
     (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
 }

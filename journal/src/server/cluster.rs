@@ -18,18 +18,18 @@ use tokio::sync::{Mutex, mpsc};
 use tonic::{Request, Response, Status};
 use v1::Reason;
 
-/// What a check has found and its caller has not heard of yet, at most.
+/// The maximum number of a check's findings that wait for its caller.
 const CHECK_EVENTS_AHEAD: usize = 16;
-/// How long Status waits for a quorum's word.
+/// How long `Status` waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 
 pub(super) struct ClusterService {
     node: Arc<Node>,
     board: Arc<ReplicaBoard>,
     cells: Arc<Cells>,
-    /// What was counted before the node was opened.
+    /// The counts from before the node was opened.
     earlier: DiskTally,
-    /// Held by a check: one at a time.
+    /// A lock that allows one check at a time.
     checking: Arc<Mutex<()>>,
 }
 
@@ -95,7 +95,7 @@ impl ClusterService {
             address: self.node.config().address.clone(),
             cluster_id: seed.map(|s| s.cluster.to_string()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // What it persisted at bootstrap: one that joined has no members to hand on.
+            // Return the seed that was stored at bootstrap. A node that joined later has no seed to pass on.
             replid: seed
                 .filter(|s| !s.members.is_empty())
                 .map(|s| s.replid.to_string()),
@@ -200,7 +200,7 @@ impl ClusterService {
                 ..Default::default()
             }));
         }
-        // A node that lags, or has no leader, is to be seen as such, and soon.
+        // Use a short timeout, so that a node that lags or has no leader is reported as such quickly.
         let confirmed = self.node.env().timeout(CONFIRM_WITHIN, self.node.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());
         let members = self.node.members().into_iter();
@@ -220,7 +220,7 @@ impl ClusterService {
             disk: Some(self.disk()),
             fold: (self.node.role() == "leader").then(|| self.fold()),
             standings: self.node.standings().into_iter().map(standing).collect(),
-            // Others were told when they led, if ever.
+            // Cells report only to the leader, so any reports on another node are outdated.
             cells: match self.node.role() {
                 "leader" => self.cells.all(self.node.env().now()),
                 _ => Vec::new(),

@@ -1,7 +1,7 @@
-//! Who may ask for what: by the certificate that a connection began with.
+//! Authorizes requests by the certificate of their connection.
 //!
-//! Promises that without TLS everything goes on as ever, and that with it no request gets past here whose role does not cover it.
-//! The gate can't see which journal a request names, so the services ask [`Access`] about that.
+//! Without TLS every request is allowed. With TLS no request passes unless the caller's role covers it. The gate can't see which journal a
+//! request names, so the services check that through [`Access`].
 
 use super::journal::meant;
 use super::meter::Meter;
@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
-/// The operator's state. A write there starts servers with any settings on every host, so it needs the role admin.
+/// The journal of the operator's state. A write there can start servers with any settings on every host, so it needs the admin role.
 const OPERATOR_JOURNAL: &str = "operator";
 
 /// A connection that has passed the TLS handshake, if there is one.
@@ -35,11 +35,11 @@ pub(super) struct Accepted {
     pub(super) over_budget: BoxFuture<'static, ()>,
 }
 
-/// What accepts connections, with who they are from.
+/// A listener that accepts connections and identifies their callers.
 pub(super) struct Door(Prepared<Accepted>);
 
 impl Door {
-    /// Of `listener`; whoever connects has to show `tls` a certificate, if that is given.
+    /// Wraps `listener`. If `tls` is given, it checks each caller's certificate.
     pub(super) fn new(
         env: &Env,
         config: &NodeConfig,
@@ -77,7 +77,7 @@ impl Door {
         Door(Prepared::new(env.clone(), listener, prepare))
     }
 
-    /// The next connection. Cancel-safe.
+    /// Returns the next connection. Cancel-safe.
     pub(super) async fn accept(&mut self) -> io::Result<Accepted> {
         self.0.next().await
     }
@@ -93,7 +93,7 @@ async fn identify(
     Ok((conn, Some(caller.unwrap_or_default())))
 }
 
-/// Whether whoever reaches a node may do everything, and others than this machine's own programs may reach it.
+/// Whether the node has no TLS and listens beyond loopback, so that any caller may do everything.
 pub(super) fn is_open_to_all(config: &NodeConfig) -> bool {
     !config.tls.is_set() && is_exposed(&config.address)
 }
@@ -102,7 +102,7 @@ fn is_exposed(address: &str) -> bool {
     !is_loopback(host_of(address))
 }
 
-/// Lets requests through that their sender may make.
+/// A layer that passes only authorized requests.
 #[derive(Clone)]
 pub(super) struct Gate(PacedLog);
 
@@ -111,7 +111,7 @@ impl Gate {
         Gate(PacedLog::new(env))
     }
 
-    /// Decides about a call of the method at `path` that does not come by gRPC.
+    /// Authorizes a call of the method at `path` that does not come by gRPC.
     pub(super) fn admit(&self, peer: &Arc<Peer>, path: &str) -> Result<Access, Status> {
         admit(peer, path, &self.0)
     }
@@ -134,7 +134,7 @@ pub(super) struct Gated<S> {
     paced: PacedLog,
 }
 
-/// Who makes a request, and the role that it needs.
+/// A request's caller, and the role that the request needs.
 #[derive(Clone)]
 pub(super) struct Access {
     peer: Arc<Peer>,
@@ -185,7 +185,7 @@ impl Access {
         )
     }
 
-    /// Without TLS everybody may.
+    /// Refuses unless `may` accepts the caller. Without TLS every caller is accepted.
     fn demand(&self, may: impl Fn(&Caller) -> bool, rule: fmt::Arguments<'_>) -> Result<(), Status> {
         let Some(known) = self.peer.caller.as_ref().filter(|known| !may(known)) else {
             return Ok(());

@@ -1,10 +1,10 @@
-//! The journals of one process.
+//! Hosts the journals of one process.
 //!
-//! Each has a [`Slot`], which requests look up, and a task that opens, repairs and closes its copy (`life.rs`). `roster.rs` starts and
-//! ends those tasks as the catalog says, and `beats.rs` sends their heartbeats. The leader of `default` also gives new journals their
-//! first voters, and keeps the voters of all journals the same (`survey.rs`, `align.rs`).
+//! Each journal has a [`Slot`], which requests look up, and a task that opens, repairs and closes its copy (`life.rs`). `roster.rs` starts
+//! and ends those tasks according to the catalog, and `beats.rs` sends their group heartbeats. The leader of `default` also gives new
+//! journals their first voters, and keeps the voters of all journals the same (`survey.rs`, `align.rs`).
 //!
-//! A named journal that exists serves without `default`: only creation, deletion, quotas and changes of members go through that.
+//! An existing named journal serves without `default`. Only creation, deletion, quotas and membership changes need `default`.
 
 pub(super) mod align;
 pub(super) mod beats;
@@ -26,17 +26,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use survey::Surveys;
 use tokio::sync::{Semaphore, watch};
 
-/// Directories that are opened at once. Each takes a thread, and memory for one editlog.
+/// The maximum number of directories that are opened at once. Each takes a thread, and memory for one editlog.
 const OPENING_MAX: usize = 8;
 
-/// What the journals of one process share.
+/// The state that the journals of one process share.
 pub(super) struct Host {
     pub(super) env: Env,
     pub(super) config: NodeConfig,
-    /// How named journals store.
+    /// The storage options of named journals.
     pub(super) named_storage: Options,
     pub(super) default: Arc<Slot>,
-    /// As the copy of `default` last had it.
+    /// The latest catalog from the copy of `default`.
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     pub(super) surveys: Surveys,
     pub(super) disk_needs: DiskNeeds,
@@ -76,18 +76,18 @@ impl Host {
         self.slots().by_number.values().cloned().collect()
     }
 
-    /// The named journal of that number.
+    /// The named journal with this number.
     pub(super) fn numbered(&self, number: u64) -> Option<Arc<Slot>> {
         self.slots().by_number.get(&number).cloned()
     }
 
-    /// The journal that answers requests for `name`. If there is none of that name, `default` refuses them.
+    /// Returns the slot that serves requests for `name`. An unknown name goes to `default`, which refuses the request.
     pub(super) fn called(&self, name: &str) -> Arc<Slot> {
         let number = self.slots().by_name.get(name).copied();
         self.or_default(number)
     }
 
-    /// The same for a peer's request, which names a cluster.
+    /// Like `called`, for a peer's request, which names a cluster id.
     pub(super) fn of_cluster(&self, cluster: &str) -> Arc<Slot> {
         let number = self.slots().by_cluster.get(cluster).copied();
         self.or_default(number)
@@ -102,7 +102,7 @@ impl Host {
     fn add(&self, slot: &Arc<Slot>) {
         let mut slots = self.slots();
         slots.by_number.insert(slot.number, slot.clone());
-        // Of two journals of one name, the earlier one is deleted.
+        // If two journals have the same name, the one with the lower number was deleted.
         let newest = slots.by_name.entry(slot.name.to_string()).or_default();
         *newest = slot.number.max(*newest);
     }

@@ -1,4 +1,4 @@
-//! `redoubt.v1.Journal`: what writers and readers ask of a node.
+//! `redoubt.v1.Journal`: the calls of writers and readers.
 
 use super::answer::{self, invalid, not_proposed, refusal, refused, tail_refused};
 use super::base::{self, DIFFERING_MAX};
@@ -16,14 +16,14 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use v1::Reason;
 
-/// A name, bytes at most.
+/// The maximum length of a name.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// Replicas in one report at most: more than a replay has connections.
+/// The maximum number of replicas in one report. It exceeds a replay's limit of connections.
 const REPLICAS_MAX: usize = 1024;
-/// Warnings in one replay's report at most, and the bytes of each.
+/// The maximum number of warnings in one replay's report, and the maximum length of each.
 const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 1024;
-/// A replica's address, bytes at most: a host name, a port and brackets.
+/// The maximum length of a replica's address: a host name, a port and brackets.
 pub(super) const ADDRESS_BYTES_MAX: usize = 300;
 
 pub(super) struct JournalService {
@@ -32,7 +32,7 @@ pub(super) struct JournalService {
     pub(super) cells: Arc<Cells>,
 }
 
-/// What this node knows of the journal, once it has begun.
+/// Returns this node's view of the journal, or `None` before the journal has begun.
 pub(super) fn describe(node: &Node, confirmed: bool) -> Option<v1::Description> {
     let leader = node.leader();
     let base = node.state().admission.base().cloned();
@@ -69,7 +69,7 @@ impl JournalService {
         JournalService { node, board, cells }
     }
 
-    /// Refuses what was meant for another cluster or journal.
+    /// Refuses a request that names another cluster or journal.
     pub(super) fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         check(&self.node, cluster, journal)
     }
@@ -82,7 +82,7 @@ impl JournalService {
         writes.map_err(not_proposed)?.map_err(|r| refused(&r))
     }
 
-    /// Proposes a command whose verdict is done or refused.
+    /// Proposes a command that is either done or refused, and returns the refusal, if any.
     async fn done(
         &self,
         cluster: &str,
@@ -106,7 +106,7 @@ impl JournalService {
     }
 }
 
-/// The journal that a request's field names.
+/// Returns the journal that a request's field names. An empty field means `default`.
 pub(super) fn meant(journal: &str) -> &str {
     if journal.is_empty() {
         JournalName::DEFAULT
@@ -115,7 +115,7 @@ pub(super) fn meant(journal: &str) -> &str {
     }
 }
 
-/// Refuses what was meant for another cluster or journal.
+/// Refuses a request that names another cluster or journal.
 pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
     if meant(journal) != node.journal().as_str() {
         return Err(another_journal(node, meant(journal)));
@@ -135,8 +135,8 @@ pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1:
     }
 }
 
-/// Refuses a request for `journal` that reached another one. A cell stops when it hears that its journal is unknown, so a node that may
-/// only be late must not say so.
+/// Builds the refusal for a request for `journal` that reached another journal. A cell stops when its journal is reported as unknown, so a
+/// node that may only be lagging must not report that.
 fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
     let (ours, catalog) = (node.journal().as_str(), node.state().catalog.clone());
     let is_listed = catalog
@@ -167,7 +167,7 @@ pub(super) fn unexpected(verdict: &Verdict) -> v1::Refusal {
     }
 }
 
-/// Refuses a text that is too long to be kept: what is written for people is small.
+/// Refuses a text that is longer than `bytes_max`.
 pub(super) fn within(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
     if text.len() > bytes_max {
         return Err(InvalidField::new(
@@ -194,7 +194,7 @@ fn lineage_of(step: Option<&v1::LineageStep>) -> Result<Command, InvalidField> {
     Ok(Command::Lineage(lineage_step_from(step)?))
 }
 
-/// Checks that a report is as small as it has to be: it is kept in memory.
+/// Checks the size limits of a report, since it is kept in memory.
 fn report_of(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
     within("replay", &r.replay, NAME_BYTES_MAX)?;
     if r.replicas.len() > REPLICAS_MAX {
@@ -231,7 +231,7 @@ fn entry_to(a: AppendEntry) -> v1::Entry {
     }
 }
 
-/// `None` ends the stream.
+/// Converts an event to a response. `None` ends the stream.
 fn tail_response(event: TailEvent) -> Option<v1::TailResponse> {
     use v1::tail_response::Event;
     let event = match event {
@@ -333,7 +333,7 @@ impl JournalService {
         if let Ok(Command::Release { epoch, .. }) = &command
             && r.ended_wall_ms > 0
         {
-            // Before it is free: whoever takes it then is told.
+            // Record the time before the lease is free, so that the next holder's grant reflects it.
             self.cells.ends(*epoch, WallTime::from_ms(r.ended_wall_ms));
         }
         let refused = self.done(&r.cluster_id, &r.journal, command).await;
@@ -481,7 +481,7 @@ impl JournalService {
         if refused.is_none() {
             let mut turns = self.node.turns();
             for replica in &r.differing {
-                // Not from whoever fed it before.
+                // Ignore a replay that no longer feeds this replica.
                 if !self.board.is_fed_by_another(self.node.env(), &r.replay, replica) {
                     turns.heard_differing(replica);
                 }

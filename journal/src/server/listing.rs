@@ -1,4 +1,4 @@
-//! The journals as one node sees them.
+//! Lists the journals as one node sees them.
 
 use super::answer;
 use super::host::{CopyState, Host, Slot};

@@ -1,6 +1,6 @@
-//! What monitoring reads of a node: what `redoubt status` tells of it, as numbers (docs/metrics.md lists them).
+//! Builds a node's metrics page, with the facts of `redoubt status` as numbers. docs/metrics.md lists them.
 //!
-//! A node is closed and opened again when its disk is to be repaired, and monitoring goes on: it is told of whichever life there is.
+//! A repair closes a copy and opens it again. The page stays available, and shows whichever copy is current.
 
 use super::gate::is_open_to_all;
 use super::host::{CopyState, Host, Slot};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a node can be; the first one is that of a node that is not open.
+/// The roles of a node. The first is for a node that is not open.
 const ROLES: [&str; 7] = [
     "opening",
     "not bootstrapped",
@@ -27,7 +27,7 @@ const ROLES: [&str; 7] = [
 const CONDITIONS: [&str; 4] = ["well", "slow", "low", "full"];
 const FOLDS: [&str; 4] = ["idle", "wanted", "folding", "failed"];
 
-/// The samples of all journals.
+/// Returns the samples of all journals.
 pub(super) async fn page(host: Arc<Host>) -> Page {
     let mut page = journal(&host.default).await;
     let named = host.named();
@@ -228,7 +228,7 @@ fn replicas(page: &mut Page, node: &Node, board: &ReplicaBoard, tail: Offset) {
         node.state().admission.base().is_none()
             && adopting.into_iter().any(|report| report.state == ADOPTING),
     );
-    // One series for each, whatever was reported twice.
+    // Emit one series per replay and replica, even if it was reported twice.
     let lags: BTreeMap<_, _> = reports
         .into_iter()
         .filter_map(|status| Some((status.replay, status.report?)))

@@ -1,4 +1,4 @@
-//! The gRPC edge of a node: messages in, nouns inside, messages out.
+//! The gRPC server of a node. It converts requests to the crate's types, and results to responses.
 
 mod answer;
 mod appends;
@@ -43,12 +43,12 @@ const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
 /// How long a node waits for its named journals before it reports that it is ready.
 const OPEN_WITHIN: Duration = Duration::from_secs(30);
 
-/// Runs a node until `stop` resolves or the node can't go on. Dropping the future is a crash.
+/// Runs a node until `stop` resolves or the node can't continue. Dropping the future stops the node as a crash would.
 ///
-/// Both futures are boxed: else each program that polls this one would compile all of a node again.
+/// Both futures are boxed. Otherwise each program that polls this one would compile the whole node again.
 ///
 /// # Errors
-/// When the node can't start, or must end: a failed disk is final for the process.
+/// When the node can't start, or must end. A failed disk is final for the process.
 pub fn run(
     env: Env,
     config: NodeConfig,
@@ -125,14 +125,14 @@ async fn run_until(
     default.take_output().unwrap_or(Ok(())).and(served)
 }
 
-/// Everything that a process does beside running `default`.
+/// Runs all tasks of the process except the copy of `default`.
 async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
-    // By then the directory is known to be this node's, and no other process has it.
+    // After that attempt, the directory is known to belong to this node, and no other process holds it.
     host.default.first_attempt().await;
     roster.find_copies();
     if host.named().is_empty() {
-        // A connection that is accepted and not served would have peers wait where they should look elsewhere.
+        // Don't listen yet. Peers would wait on a connection that is not served, instead of trying another node.
         while matches!(
             *states.borrow_and_update(),
             CopyState::Opening | CopyState::WaitingForRoom
@@ -170,7 +170,7 @@ async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
     match never {}
 }
 
-/// Tells the log and the service manager how `default` is.
+/// Reports the state of `default` to the log and the service manager.
 fn announce(host: &Host) {
     let NodeConfig { name, address, .. } = &host.config;
     let doing = match &*host.default.state.borrow() {
@@ -193,7 +193,7 @@ async fn tell_metrics(host: &Arc<Host>, place: Place) -> Result<Task<()>, NodeEr
     serving.map_err(|source| NodeError::Listen { address, source })
 }
 
-/// An error and what caused it, as far as it does not say that itself.
+/// Formats an error with those of its causes that its message does not already include.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -28,13 +28,14 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tower::layer::util::{Identity, Stack};
 
-/// How long a connection may be silent before its other side is asked whether it is there.
+/// How long a connection may be silent before the node pings it.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How long it may take to answer that: a program that was paused for a moment keeps its connections.
+/// The deadline of that ping. It lets a briefly paused program keep its connections.
 const PING_DEADLINE: Duration = Duration::from_secs(20);
-/// Maximum concurrent calls on one connection. A proxy may make one for each Sentinel client, and its lease must not wait behind them.
+/// The maximum number of concurrent calls on one connection. A proxy may make one for each Sentinel client, and its lease must not wait
+/// behind them.
 const CALLS_MAX: u32 = 8192;
-/// Pause before another attempt to accept, while none succeeds.
+/// The pause before another attempt to accept, after repeated failures.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn listen(host: &Host) -> Result<Door, NodeError> {
@@ -52,7 +53,7 @@ pub(super) async fn listen(host: &Host) -> Result<Door, NodeError> {
     Ok(Door::new(env, config, host.budget.clone(), listener, tls))
 }
 
-/// Connections as they come; all of them break when the sender of `life` is dropped.
+/// Yields the accepted connections. All of them break when the sender of `life` is dropped.
 fn incoming(
     env: &Env,
     listener: Door,
@@ -66,8 +67,8 @@ fn incoming(
             let conn = loop {
                 match listener.accept().await {
                     Ok(accepted) => break accepted,
-                    // A peer that left before it was accepted costs nothing. What fails twice will fail again: most often no file is left,
-                    // and the connections that wait stay where they are.
+                    // One failure is harmless: the peer may have left before it was accepted. A second will likely repeat, most often
+                    // because no file descriptor is left while connections are still queued.
                     Err(error) => {
                         failures = failures.saturating_add(1);
                         if failures == 2 {
@@ -85,7 +86,7 @@ fn incoming(
     )
 }
 
-/// Answers a leader's entries under the same rules as gRPC's `AppendEntries`.
+/// Serves a leader's entries under the same rules as gRPC's `AppendEntries`.
 async fn serve_frames(framed: Framed, gate: Gate, router: Router) {
     let Framed {
         mut conn,
@@ -94,7 +95,7 @@ async fn serve_frames(framed: Framed, gate: Gate, router: Router) {
     let (env, peer) = (router.0.env.clone(), conn.connect_info());
     let served = async {
         frames::expect_greeting(first_bytes.as_slice().chain(&mut conn)).await?;
-        // A refused leader tries gRPC, and hears the reason there.
+        // A refused leader tries gRPC, and gets the reason there.
         gate.admit(&peer, "/redoubt.v1.Raft/AppendEntries")
             .map_err(io::Error::other)?;
         let answer = |requests| {
@@ -117,7 +118,8 @@ fn server(gate: Gate) -> Server<Stack<Gate, Identity>> {
         .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
         .max_frame_size(GRPC_FRAME_BYTES_MAX)
         .max_concurrent_streams(CALLS_MAX)
-        // A leader cancels its question to one follower once another has answered. With many journals a slow node finds many such calls.
+        // A leader cancels its request to one follower once another has responded. With many journals, a slow node finds many cancelled
+        // calls.
         .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
         .layer(gate)
 }

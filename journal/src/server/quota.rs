@@ -1,7 +1,7 @@
-//! How many connections a node admits.
+//! Limits the connections that a node admits.
 //!
-//! Each role has its own quota, so readers can't lock out the writer or other nodes. A connection waits in the lobby until a request
-//! gets it a slot. Its role is that of its certificate. Without TLS it is the role that the request needs.
+//! Each role has its own quota, so readers can't lock out the writer or other nodes. A connection waits in the lobby until a request gets
+//! it a slot. Its role comes from its certificate. Without TLS it is the role that the request needs.
 
 use crate::budget::Account;
 use redoubt_env::Env;
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The lowest limit that a shortage of open files leads to.
 const FITTED_MIN: usize = 128;
 
-/// The limits on connections that a node can do without.
+/// The limits on a node's nonessential connections: those of readers, and those in the lobby.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     readers: usize,
@@ -24,12 +24,12 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// The default memory for all readers together: a quarter of what a node's host should have.
+    /// The default memory for all readers together: a quarter of the memory recommended for a node's host.
     pub const READER_MEMORY_BYTES: u64 = 128 * 1024 * 1024;
     /// The least memory in which a few readers can still make progress.
     pub const READER_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-    /// Limits that leave a process with so many open `files` enough for editlogs, peers and the writer. `readers` overrides the default.
+    /// Returns limits that leave enough of a process's open `files` for editlogs, peers and the writer. `readers` overrides the default.
     pub fn fitting(readers: Option<usize>, files: Option<u64>) -> Self {
         let files = files
             .and_then(|files| usize::try_from(files).ok())
@@ -147,7 +147,8 @@ impl Peer {
         let role = certified.unwrap_or(needed);
         match self.quotas.of(role).admit(&self.address) {
             Ok(slot) => *standing = Standing::Admitted { _slot: slot },
-            // Writers, nodes and admins begin with these, and without TLS they look like readers then. They are served in the lobby.
+            // Writers, nodes and admins begin with these calls, and without TLS they look like readers at that point. So serve these calls
+            // in the lobby.
             Err(_)
                 if certified.is_none()
                     && matches!(

@@ -1,4 +1,4 @@
-//! What replays last said of their replicas: for people, in memory only.
+//! Keeps the replays' latest reports on their replicas, in memory only.
 
 use crate::base::Turns;
 use redoubt_env::Env;
@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Replays remembered at most; the one heard of longest ago goes first.
+/// The maximum number of replays that are remembered. The replay with the oldest report is dropped first.
 const REPLAYS_MAX: usize = 64;
-/// Age at which a report says nothing any more.
+/// The age at which a report is outdated.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Age at which a cell's report no longer tells the role of its server. Cells report twice a second.
+/// The age at which a cell's report no longer shows the role of its server. Cells report twice a second.
 const UPSTREAM_AGE_MAX_MS: u64 = 2000;
 
-/// The servers of the cells that reported lately.
+/// Returns the servers of the cells that reported recently.
 pub(super) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
     let fresh = cells
         .into_iter()
@@ -25,17 +25,17 @@ pub(super) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
     fresh.filter_map(|status| status.cell?.upstream).collect()
 }
 
-/// What one replay said.
+/// One replay's report.
 struct Report {
     at: BootTime,
     replicas: Vec<v1::ReplicaReport>,
-    /// Those that differ from the journal.
+    /// The replicas that differ from the journal.
     differing: Vec<String>,
     /// The replay's unsafe settings.
     warnings: Vec<String>,
 }
 
-/// The board.
+/// The latest report of each replay, by name.
 #[derive(Default)]
 pub(super) struct ReplicaBoard(Mutex<BTreeMap<String, Report>>);
 
@@ -66,8 +66,8 @@ impl ReplicaBoard {
         }
     }
 
-    /// Whether some replica can be reached only from its own host. One that still catches up counts: its replay waits for it, and
-    /// another replay of an earlier release would fail at once.
+    /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too: its own replay waits for
+    /// it, while another replay of an earlier release would fail at once.
     pub(super) fn has_one_on_loopback(&self, env: &Env) -> bool {
         let mut reports = self.fresh(env).into_iter().filter_map(|status| status.report);
         reports.any(|replica| is_loopback(host_of(&replica.address)))
@@ -91,7 +91,7 @@ impl ReplicaBoard {
         fresh.flat_map(of).collect()
     }
 
-    /// The unsafe settings that replays reported lately, each with its replay's name.
+    /// Returns the unsafe settings that replays reported recently, each with its replay's name.
     pub(super) fn warnings(&self, env: &Env) -> Vec<String> {
         let (board, now) = (self.lock(), env.now());
         let fresh = board
@@ -107,14 +107,14 @@ impl ReplicaBoard {
             .collect()
     }
 
-    /// Whether another replay than `replay` said lately that it feeds `replica`.
+    /// Whether a replay other than `replay` has recently reported that it feeds `replica`.
     pub(super) fn is_fed_by_another(&self, env: &Env, replay: &str, replica: &str) -> bool {
         let fed = self.fresh(env).into_iter();
         let mut others = fed.filter(|status| status.replay != replay);
         others.any(|status| status.report.is_some_and(|report| report.address == replica))
     }
 
-    /// Live replicas that differ from the journal: those that their replays know of, and those of which `turns` has heard.
+    /// Returns the live replicas that differ from the journal, according to their own replays or to `turns`.
     pub(super) fn differing(&self, env: &Env, turns: &Turns) -> Vec<String> {
         let (board, now) = (self.lock(), env.now());
         let fresh = board

@@ -1,4 +1,4 @@
-//! What every gRPC server may be asked: whether it is well, and what it understands.
+//! The standard gRPC services: health and reflection.
 
 use super::host::Host;
 use redoubt_env::Task;
@@ -9,13 +9,13 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::health_reporter;
 use tonic_reflection::server::{Builder, Error, v1, v1alpha};
 
-/// What is asked for by whoever wants to know whether the journal can be read and written there.
+/// The service name for a health check of whether this node can read and write the journal.
 const JOURNAL: &str = "redoubt.v1.Journal";
-/// How often that is looked at, and how long a quorum may take to vouch.
+/// The interval of that check, and the deadline for a quorum's confirmation.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// `grpc.health.v1.Health`: the node as such is well while any journal is open, `default` while a quorum follows. Told for as long as the
-/// task is kept.
+/// Returns `grpc.health.v1.Health` and the task that updates it, which the caller must keep. The node is healthy while any journal is open.
+/// The journal service is healthy while a quorum confirms `default`.
 pub(super) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) {
     let (reporter, health) = health_reporter();
     let (env, host) = (&host.env, host.clone());
@@ -53,7 +53,7 @@ pub(super) fn reflection() -> Result<v1::ServerReflectionServer<impl v1::ServerR
     understood().build_v1()
 }
 
-/// The same, as older tools ask for it.
+/// The reflection service under the name that older tools use.
 pub(super) fn older_reflection()
 -> Result<v1alpha::ServerReflectionServer<impl v1alpha::ServerReflection>, Error> {
     understood().build_v1alpha()

@@ -1,4 +1,4 @@
-//! Who writes, and what became of those who did: told to whoever watches.
+//! Streams the current writer, and the history of writers, to watchers.
 
 use super::answer::{self, not_proposed};
 use crate::raft::{Node, WriterSummary, event_to};
@@ -10,17 +10,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tonic::Status;
 
-/// Somebody who watches the writer.
+/// One watcher of the writer.
 struct Watch {
     node: Arc<Node>,
     told: Option<WriterSummary>,
-    /// When a quorum is asked again whether this node knows of all.
+    /// The time at which a quorum must confirm this node's state again.
     due: BootTime,
     is_over: bool,
 }
 
 impl Watch {
-    /// What is told next: `None` once all is said.
+    /// Returns the next event, or `None` when the watch is over.
     async fn next(&mut self) -> Option<v1::watch_writer_response::Event> {
         use v1::watch_writer_response::Event;
         if self.is_over {
@@ -30,7 +30,7 @@ impl Watch {
         loop {
             changes.mark_unchanged();
             let now = self.node.env().now();
-            // The first word too: whoever hears it may send clients there.
+            // Confirm the first event too, since the watcher may send clients to that writer.
             let is_due = now >= self.due;
             if is_due && let Err(error) = self.node.confirm().await {
                 self.is_over = true;
@@ -55,7 +55,7 @@ impl Watch {
     }
 }
 
-/// Tells who writes, until nobody listens or this node is cut off.
+/// Streams the current writer until the caller disconnects or this node loses its quorum.
 pub(super) fn writer(node: Arc<Node>) -> BoxStream<'static, Result<v1::WatchWriterResponse, Status>> {
     let watch = Watch {
         node,
@@ -70,7 +70,7 @@ pub(super) fn writer(node: Arc<Node>) -> BoxStream<'static, Result<v1::WatchWrit
     .boxed()
 }
 
-/// Tells what happened behind number `behind`; with `follow` also what happens later.
+/// Streams the events after number `behind`. With `follow`, it also streams future events.
 pub(super) fn events(
     node: Arc<Node>,
     behind: u64,
@@ -94,7 +94,7 @@ pub(super) fn events(
                 if is_over {
                     return None;
                 }
-                // Once: what follows comes as it is applied.
+                // Only a one-time listing needs a confirmation. With `follow`, later events arrive as they are applied.
                 if !follow && let Err(error) = node.confirm().await {
                     ready.push_back(Event::Refused(not_proposed(error)));
                 }

@@ -1,4 +1,4 @@
-//! Who gets the writer's lease, as far as the leader has a say: the log decides whether it is free.
+//! The leader's part in granting the writer's lease. The log makes the final decision on whether it is free.
 
 use super::answer::{self, invalid, not_proposed, refusal};
 use super::journal::{ADDRESS_BYTES_MAX, JournalService, NAME_BYTES_MAX, unexpected, within};
@@ -9,17 +9,17 @@ use redoubt_types::{HolderId, WallTime};
 use std::time::Duration;
 use v1::Reason;
 
-/// Leases longer than this are refused: a dead writer would hold everybody up for as long.
+/// The longest lease that is granted. A dead writer blocks all other cells for a whole lease.
 const LEASE_MAX: Duration = Duration::from_secs(600);
-/// Leases shorter than this are refused: no holder could keep one over a network.
+/// The shortest lease that is granted. No holder could keep a shorter one over a network.
 const LEASE_MIN: Duration = Duration::from_millis(100);
-/// How long the cell that is to take over next is kept waiting for the lease at a time: less than its request may take.
+/// How long one request of a handover's successor waits for the lease. It is less than the request's deadline.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(1);
-/// How often a node looks whether it still leads, while it keeps somebody waiting.
+/// How often a node checks that it still leads while such a request waits.
 const LEADS_STILL_EVERY: Duration = Duration::from_millis(100);
-/// What a cell says of itself in one sentence, bytes at most.
+/// The maximum length of one message in a cell's report.
 const SENTENCE_BYTES_MAX: usize = 1024;
-/// Settings that a cell tells of at most.
+/// The maximum number of settings, or of warnings, in a cell's report.
 const SETTINGS_MAX: usize = 32;
 
 impl JournalService {
@@ -32,7 +32,7 @@ impl JournalService {
             return Err(invalid(InvalidField::new("lease_ms", why)));
         }
         within("holder_name", &r.holder_name, NAME_BYTES_MAX).map_err(invalid)?;
-        // Together they have to fit what an entry takes.
+        // The name, a tab and the address must together fit in the log entry.
         within("holder_address", &r.holder_address, NAME_BYTES_MAX - 1).map_err(invalid)?;
         self.handed_over(asking).await;
         let claim = |state: &JournalState| self.claim(state, asking, r, lease);
@@ -52,7 +52,7 @@ impl JournalService {
         }
     }
 
-    /// Keeps whoever is to take over next waiting for the lease, for a while: it has it in the moment that the last one gives it back.
+    /// Makes the successor of a handover wait briefly for the lease, so that it gets the lease as soon as the writer releases it.
     async fn handed_over(&self, asking: HolderId) {
         let env = self.node.env();
         let until = env.now().plus(HAND_OVER_WAIT);
@@ -66,14 +66,14 @@ impl JournalService {
                 let is_next = writer.is_some_and(|w| self.cells.is_next(asking, w.epoch, now));
                 match state.lease.decide(writer, asking, now) {
                     LeaseDecision::Held { remaining } if is_next => remaining,
-                    // It is free: given back, or lapsed, since its holder died over it.
+                    // Either `asking` is not the successor, or the lease is free: released, or expired because its holder died.
                     _ => return,
                 }
             };
             if now >= until || self.node.leads().is_err() {
                 return;
             }
-            // A leader that is cut off makes no progress, and asks itself now and then.
+            // An isolated leader makes no progress, so wake up periodically to check the leadership.
             let wait = until.since(now).min(LEADS_STILL_EVERY).min(remaining);
             if let Ok(Err(_)) = env.timeout(wait, progress.changed()).await {
                 return;
@@ -81,10 +81,11 @@ impl JournalService {
         }
     }
 
-    /// How long a writer may have served by its own wall clock after its newest renewal (H10): up to the end of its lease, if it did not say.
+    /// Returns how long `writer` may have served after its last renewal, by its own wall clock (H10). That is the whole lease unless it
+    /// reported when it stopped.
     fn served_on(&self, writer: &WriterState) -> Duration {
         let ended = self.cells.ended(writer.epoch).filter(|_| writer.released);
-        // An earlier time than that of the renewal is another cell's clock, which was ahead.
+        // If the end precedes the renewal, the renewal's time came from another cell whose clock was ahead.
         let on = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
         on.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
     }
@@ -129,7 +130,7 @@ impl JournalService {
         }
     }
 
-    /// A cell tells how it is. Returns the epoch that it is to end in order, if it is.
+    /// Records a cell's report. Returns the cell's epoch if it must hand over now.
     pub(super) fn cell_reported(
         &self,
         cluster: &str,
@@ -171,7 +172,7 @@ impl JournalService {
     }
 }
 
-/// Checks that what a cell says is as small as it has to be: it is kept in memory.
+/// Checks the size limits of a cell's report, since it is kept in memory.
 fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     holder("cell.holder", cell.holder)?;
     within("cell.name", &cell.name, NAME_BYTES_MAX)?;

@@ -1,8 +1,10 @@
-//! Serving the journal to readers, from any node.
+//! Streams the journal to readers, from any node.
 //!
-//! A reader gets admitted records only, in order, of whole groups only, as they lie on disk, each checked
-//! against its checksum as it is read; and each change of lineage at its offset. What is damaged here is refused,
-//! and the reader goes to another node. This module knows no socket: it yields events.
+//! A reader gets only admitted records of whole transactions, in order and as they are stored. Each record's checksum is verified as it is
+//! read. The reader also gets each change of lineage at its offset. If a record is damaged here, the read is refused and the reader tries
+//! another node.
+//!
+//! This module knows no socket: it yields events.
 
 use crate::append::{AppendEntry, Command, IndexEntry, Seek};
 use crate::budget::{Account, Hold};
@@ -13,27 +15,27 @@ use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes of records read at a time.
+/// The bytes of records that are read at a time.
 const READ_BYTES: usize = 1024 * 1024;
-/// Index entries looked at at a time.
+/// The number of index entries that are read at a time.
 const READ_ENTRIES: usize = 1024;
-/// A tail reads this many times less at a time while the readers' budget is tight.
+/// The factor by which reads shrink while the readers' budget is tight.
 const TIGHT_DIVISOR: usize = 16;
 
-/// What a reader is told.
+/// An event for a reader.
 #[derive(Debug)]
 pub enum TailEvent {
     /// An admitted entry.
     Entry(IndexEntry, AppendEntry),
-    /// A new replid, behind all entries before its offset.
+    /// A new replid. It follows all entries before its offset.
     Lineage(LineageStep),
-    /// All up to this tail was told.
+    /// All entries up to this tail have been sent.
     Mark(Offset, Chain),
     /// The confirmed tail was reached, and the reader does not follow.
     End,
 }
 
-/// Why a tail can't begin or go on.
+/// The reason why a tail can't begin or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum TailError {
     /// No quorum confirmed that the offset exists.
@@ -50,7 +52,7 @@ pub enum TailError {
     /// The offset lies before the first editlog.
     #[error("offset {from} lies before the first editlog, which begins at {beginning}")]
     BeforeBeginning {
-        /// The offset asked for, or come to.
+        /// The offset that the reader asked for or has reached.
         from: Offset,
         /// Where the log begins here.
         beginning: Offset,
@@ -60,21 +62,21 @@ pub enum TailError {
     Damaged {
         /// Offset of the record.
         at: Offset,
-        /// What is wrong with it.
+        /// The cause.
         source: ReadError,
     },
-    /// A record is not what the index says.
+    /// A record does not match the index.
     #[error("this node's copy is not what its index says at offset {at}: {what}")]
     Confused {
         /// Offset of the record.
         at: Offset,
-        /// What was found.
+        /// A description of the record.
         what: String,
     },
 }
 
 impl TailError {
-    /// Whether it says that something on this node's disk is damaged.
+    /// Whether the error shows damage on this node's disk.
     pub fn is_damage(&self) -> bool {
         match self {
             TailError::Damaged { source, .. } => matches!(source, ReadError::Damaged { .. }),
@@ -84,14 +86,14 @@ impl TailError {
     }
 }
 
-/// One reader's place.
+/// One reader's position.
 pub struct Cursor {
     node: Arc<Node>,
-    /// What is to be read next.
+    /// The position of the next read.
     seek: Seek,
     at: Offset,
     replids: usize,
-    /// For a reader that does not follow: where it ends.
+    /// The offset at which a reader that does not follow ends.
     until: Option<Offset>,
     ready: VecDeque<(IndexEntry, AppendEntry)>,
     account: Option<Arc<Account>>,
@@ -102,12 +104,11 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// A reader that begins with the entry that holds the byte behind `from`. Returns it with the
-    /// lineage and the tail as they are now.
+    /// Opens a cursor at the entry that holds the byte after `from`. Also returns the current lineage and tail.
     ///
     /// # Errors
-    /// When `from` is beyond the tail. A node that has not caught up after a restart may only say so once a
-    /// quorum has confirmed it (H8).
+    /// When `from` is before the log's beginning or beyond the tail, or a needed confirmation fails. A restarted node may be behind, so it
+    /// reports an offset as beyond the tail only after a quorum has confirmed that tail (H8).
     pub async fn open(
         node: Arc<Node>,
         from: Offset,
@@ -149,10 +150,10 @@ impl Cursor {
         }
     }
 
-    /// The next event. While nothing is new, the last mark is told again every [`TAIL_MARK_EVERY`].
+    /// Returns the next event. While nothing is new, it repeats the last mark every [`TAIL_MARK_EVERY`].
     ///
     /// # Errors
-    /// When this node can't go on.
+    /// When a record can't be read or was trimmed, the readers' budget is used up, or the node ends.
     pub async fn next(&mut self) -> Result<TailEvent, TailError> {
         let mut progress = self.node.progress();
         loop {
@@ -186,7 +187,7 @@ impl Cursor {
                 self.marked = Some((tail, now.plus(TAIL_MARK_EVERY)));
                 return Ok(TailEvent::Mark(tail, chain));
             }
-            // What changes need not be the tail, a renewal does it too: the next mark is due all the same.
+            // A renewal also wakes this loop without moving the tail, so keep the next mark's original deadline.
             let wait = self.marked.map_or(TAIL_MARK_EVERY, |(_, due)| due.since(now));
             let env = self.node.env().clone();
             if env
@@ -199,7 +200,7 @@ impl Cursor {
         }
     }
 
-    /// A lineage step that was not told yet and that all entries before have been told of.
+    /// Returns the next unsent lineage step, if all entries before it have been sent.
     fn lineage_due(&mut self) -> Option<LineageStep> {
         let state = self.node.state();
         let step = *state.admission.lineage()?.steps().nth(self.replids)?;
@@ -214,9 +215,9 @@ impl Cursor {
         Some(step)
     }
 
-    /// Reads on. False when there is nothing beyond what was read.
+    /// Reads more entries. Returns `false` if there are none.
     async fn fill(&mut self) -> Result<bool, TailError> {
-        // It waited for the first byte of a journal that was adopted since, and begins elsewhere.
+        // The reader may have waited at the start of an empty journal, which an adoption has since made begin at a later offset.
         let (beginning, _) = self.node.state().admission.begins();
         if self.at < beginning {
             let from = self.at;

@@ -1,6 +1,6 @@
-//! The leader of `default` carries a change of its voters over to the named journals, one after the other.
+//! The leader of `default` applies a change of its voters to the named journals, one at a time.
 //!
-//! Nothing is stored: each step follows from the latest survey, so the next leader goes on wherever this one stopped. Each journal's own
+//! Nothing is stored. Each step follows from the latest survey, so the next leader continues where this one stopped. Each journal's own
 //! leader takes the steps, under the rules of `raft/member.rs`. A request from an outdated survey therefore costs time and never data.
 
 use super::Host;
@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// The pause between two steps.
 const STEP_EVERY: Duration = Duration::from_millis(25);
-/// How long a step may take. The journal's leader asks its members, dead ones among them.
+/// The deadline of a step. The journal's leader asks its members, and some of them may be dead.
 const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 /// How long a journal may show no progress before the next one has its turn.
 const STUCK_AFTER: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! One timer, and one heartbeat to each other node, for all named journals. `raft/pulse.rs` has the rules.
+//! Runs one timer for all named journals, and sends one group heartbeat to each other node. `raft/pulse.rs` has the rules.
 
 use super::Host;
 use futures_util::stream::{self, StreamExt};
@@ -11,10 +11,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tracing::Instrument;
 
-/// Elections that a node starts at once. Their votes must all reach the disks before they time out.
+/// The maximum number of elections that a node starts at once. Their votes must all reach the disks before they time out.
 const ELECTIONS_PER_BEAT: usize = 20;
 
-/// Sends the beats, and moves leaders to their preferred nodes one at a time.
+/// Sends the group heartbeats, and moves leaders to their preferred nodes one at a time.
 pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
     let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
     let mut handover: Option<Task<()>> = None;
@@ -23,10 +23,10 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
         in_flight.retain(|_, task| !task.is_finished());
         handover.take_if(|task| task.is_finished());
         let mut beats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
-        // After a pause of this process, the beats that arrived meanwhile must be read first.
+        // After a pause of this process, read the heartbeats that arrived meanwhile before starting any election.
         let mut elections_left = if was_paused { 0 } else { ELECTIONS_PER_BEAT };
         let mut slots = host.named();
-        // Journals that can't elect must not always use up the elections of those behind them.
+        // Rotate, so that journals that can't elect a leader don't always use up the elections of later ones.
         first = (first + ELECTIONS_PER_BEAT) % slots.len().max(1);
         slots.rotate_left(first);
         for slot in slots {
@@ -47,7 +47,7 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
         }
         let before = host.env.now();
         host.env.sleep(HEARTBEAT_INTERVAL).await;
-        // Never twice in a row: a node that is always late must still elect.
+        // Never skip twice in a row: a node that is always late must still start elections.
         was_paused = !was_paused && host.env.now().since(before) > 2 * HEARTBEAT_INTERVAL;
     }
 }
@@ -77,7 +77,7 @@ async fn send(host: Arc<Host>, address: String, groups: Vec<GroupBeat>) {
     }
 }
 
-/// Answers another node's beat.
+/// Responds to another node's group heartbeat.
 pub(in crate::server) fn answer(host: &Host, request: &BeatRequest) -> BeatResponse {
     let echo = |beat: &GroupBeat| Some(host.numbered(beat.number)?.open().ok()?.node.echo(beat));
     BeatResponse {

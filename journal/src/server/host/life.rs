@@ -1,4 +1,4 @@
-//! The life of one copy: it is opened, serves, steps aside for a repair, and is opened again.
+//! Runs the life cycle of one copy: it opens the copy, serves, closes it for a repair, and opens it again.
 
 use super::{CopyState, Host, OpenCopy, Slot};
 use crate::raft::{CopyConfig, Node, NodeError, Repair};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a start that found no room waits before it is tried again.
+/// The pause before another attempt to start, after one failed for lack of space.
 const ROOM_AGAIN: Duration = Duration::from_secs(2);
 
 /// Why a copy was closed.
@@ -17,7 +17,7 @@ enum Closed {
     ForRepair,
 }
 
-/// Takes a state back when dropped, so that the slot never keeps a directory locked.
+/// A guard that resets the slot's state when dropped, so that the slot never keeps a directory locked.
 struct Published<'a>(&'a Slot);
 
 impl Drop for Published<'_> {
@@ -31,14 +31,14 @@ struct Life<'a> {
     slot: &'a Slot,
     copy: CopyConfig,
     tally: DiskTally,
-    /// Nothing else runs yet, so the runtime may block.
+    /// Whether nothing else runs yet, so that the runtime may block.
     is_alone: bool,
 }
 
 /// Runs a copy until its slot is stopped.
 ///
 /// # Errors
-/// When the copy can't be opened or must end. It must not be opened again by this process: a failed sync is final.
+/// When the copy can't be opened or must end. This process must not open it again, since a failed sync is final.
 pub(in crate::server) async fn run(host: &Host, slot: &Slot, copy: CopyConfig) -> Result<(), NodeError> {
     let mut life = Life {
         host,
@@ -73,7 +73,7 @@ impl<'a> Life<'a> {
         done.map_err(|e| NodeError::Storage(e.to_string()))?
     }
 
-    /// Opens the copy, after a repair if need be. `None` when the slot was stopped first.
+    /// Opens the copy, after a repair if needed. Returns `None` if the slot was stopped first.
     async fn open(&mut self) -> Result<Option<Arc<Node>>, NodeError> {
         let mut patched = Vec::new();
         loop {
@@ -82,7 +82,7 @@ impl<'a> Life<'a> {
                     self.tally.ranges_repaired += patched.len() as u64;
                     return Node::start(self.copy.clone(), directory).await.map(Some);
                 }
-                // What a patch did not mend, another will not.
+                // Patch each place only once. If the first patch did not help, a second won't.
                 Err(NodeError::Open(
                     rot @ OpenError::Rot {
                         segment, position, ..
@@ -113,7 +113,7 @@ impl<'a> Life<'a> {
         }
     }
 
-    /// Closes gaps of a log in which `rot` was found, and tells which. `None` when the slot was stopped first.
+    /// Fills gaps of a log in which `rot` was found, and returns them. Returns `None` if the slot was stopped first.
     async fn repair(&mut self, rot: OpenError) -> Result<Option<Vec<Gap>>, NodeError> {
         tracing::error!("{rot}");
         let Some(repair) = self.blocking(Repair::of).await? else {
@@ -129,7 +129,7 @@ impl<'a> Life<'a> {
         }
     }
 
-    /// Serves until the slot is stopped, the copy can't go on, or its log is to be repaired. Then closes the copy.
+    /// Serves until the slot is stopped, the copy fails, or its log needs a repair. Then closes the copy.
     async fn serve(&mut self, node: Arc<Node>) -> Result<Closed, NodeError> {
         let (alive, life) = watch::channel(());
         let open = self.publish(CopyState::Open(Arc::new(OpenCopy::new(
@@ -152,7 +152,7 @@ impl<'a> Life<'a> {
         let in_order = node.shutdown().await;
         self.tally = self.tally + node.tally();
         match result? {
-            // A life that has not ended may give a vote that the next one knows nothing of (H5).
+            // A Raft instance that has not stopped may cast a vote that the next instance doesn't know of (H5).
             Closed::ForRepair if !in_order => Err(NodeError::Raft("it did not end in order".into())),
             closed => Ok(closed),
         }
@@ -171,7 +171,7 @@ impl<'a> Life<'a> {
             let catalog = catalogs.borrow_and_update().clone();
             node.usage().quota = catalog.quota(self.slot.number).unwrap_or_default();
             let identity = node.identity().clone();
-            // A copy that was made again has another incarnation. It is no first voter, and waits for an invitation (H6).
+            // A recreated copy has a new node id. It is not among the first voters, so it waits for an invitation (H6).
             let seed = catalog
                 .journals()
                 .get(&self.slot.number)

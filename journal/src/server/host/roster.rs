@@ -1,6 +1,6 @@
 //! Keeps one running copy of every named journal, and removes the copies of deleted ones.
 //!
-//! The copies on the disk start without the catalog, so a damaged `default` holds up none of them.
+//! The copies on the disk start without the catalog, so a damaged `default` delays none of them.
 
 use super::{CopyState, Host, Slot, life};
 use crate::catalog::{JOURNALS, copy_dir, parse_copy_dir};
@@ -20,15 +20,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::Instrument;
 
-/// The pause after the disk refused something.
+/// The pause after a disk error.
 const AGAIN: Duration = Duration::from_secs(2);
-/// Ends the name of a directory that is being removed.
+/// The suffix of a directory that is being removed.
 const DELETED: &str = ".deleted";
 
-/// The tasks of the named journals. Dropping it is a crash.
+/// The tasks of the named journals. Dropping it stops them as a crash would.
 pub(in crate::server) struct Roster {
     host: Arc<Host>,
-    /// Opened with the first named journal. Until then the data directory stays as earlier versions know it.
+    /// The disk that the named journals share. It is opened with the first of them, so until then the data directory keeps the layout of
+    /// earlier versions.
     disk: Option<SharedDisk>,
     tasks: BTreeMap<u64, Task<()>>,
 }
@@ -46,7 +47,7 @@ impl Roster {
         self.host.config.dir.join(JOURNALS)
     }
 
-    /// Gives each copy on the disk a slot, so that no request for one hears that its journal is unknown. Blocks.
+    /// Gives each copy on the disk a slot, so that its journal is never reported as unknown. Blocks.
     pub(in crate::server) fn find_copies(&self) {
         match self.host.env.files().list(&self.dir()) {
             Ok(names) => {
@@ -81,7 +82,7 @@ impl Roster {
         }
     }
 
-    /// Closes all copies in order.
+    /// Closes all copies cleanly.
     pub(in crate::server) async fn stop(self) {
         self.host.named().iter().for_each(|slot| slot.stop());
         join_all(self.tasks.into_values()).await;
@@ -192,7 +193,7 @@ fn copy_config(host: &Host, slot: &Slot, disk: &SharedDisk) -> CopyConfig {
     }
 }
 
-/// Renames the directory first, so that a crash never leaves half a copy to be opened.
+/// Removes a copy. The directory is renamed first, so that a crash never leaves half a copy to be opened.
 fn remove_copy(files: &dyn Files, dir: &Path, name: &JournalName, number: u64) -> io::Result<()> {
     let name = copy_dir(name, number);
     let deleted = dir.join(format!("{name}{DELETED}"));

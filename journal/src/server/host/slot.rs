@@ -1,4 +1,4 @@
-//! What requests find of one journal.
+//! Holds the state through which requests reach one journal.
 
 use crate::raft::{Node, RaftService, RepairService};
 use crate::segment::{ClusterMembershipSeed, DiskTally};
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use tracing::Span;
 
-/// One journal's place in this process. It outlasts the closing and opening of the copy.
+/// One journal's entry in this process. It persists while the copy is closed and opened again.
 pub(in crate::server) struct Slot {
     pub(in crate::server) name: JournalName,
     pub(in crate::server) number: u64,
@@ -31,12 +31,12 @@ pub(in crate::server) enum CopyState {
     WaitingForRoom,
     Repairing(Arc<RepairService>),
     Open(Arc<OpenCopy>),
-    /// Final for this process.
+    /// The copy has failed, and this process won't open it again.
     Failed(String),
 }
 
 impl CopyState {
-    /// Why the copy does not serve.
+    /// The reason why the copy does not serve.
     pub(in crate::server) fn trouble(&self) -> &str {
         match self {
             CopyState::Opening => "this node is opening its log",
@@ -65,7 +65,7 @@ impl Slot {
         })
     }
 
-    /// The copy, if it is open. Otherwise the caller hears what it would from a node that is down, and asks another.
+    /// Returns the copy if it is open. Otherwise the caller gets the same status as from a node that is down, and tries another node.
     pub(in crate::server) fn open(&self) -> Result<Arc<OpenCopy>, Status> {
         match &*self.state.borrow() {
             CopyState::Open(copy) => Ok(copy.clone()),
@@ -105,9 +105,9 @@ pub(in crate::server) struct OpenCopy {
     pub(in crate::server) cluster: ClusterService,
     pub(in crate::server) raft: RaftService,
     pub(in crate::server) board: Arc<ReplicaBoard>,
-    /// What was counted before this opening.
+    /// The counts from before this opening.
     pub(in crate::server) earlier: DiskTally,
-    /// That of its slot.
+    /// The span of its slot.
     pub(in crate::server) span: Span,
     life: watch::Receiver<()>,
 }
@@ -134,13 +134,13 @@ impl OpenCopy {
         async move { while life.changed().await.is_ok() {} }
     }
 
-    /// Breaks `answers` off when the copy is closed. The connection stays, since other journals use it.
+    /// Ends `answers` with an error when the copy is closed. The connection stays, since other journals use it.
     pub(in crate::server) fn while_open<T: Send + 'static>(
         &self,
         answers: BoxStream<'static, Result<T, Status>>,
     ) -> BoxStream<'static, Result<T, Status>> {
         let life = self.life.clone();
-        // A stream that merely ended would pass for a complete one.
+        // A stream that just ended would look complete.
         let last = std::iter::once_with(move || life.has_changed().err()).flatten();
         let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
         answers

@@ -23,25 +23,25 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tonic::Status;
 
-/// The pause between two surveys while all is in order.
+/// The pause between two surveys while no journal needs a change.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 /// How long a voter may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How long a new journal waits for the remaining copies, once a majority has one.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What this node has found out as the leader of `default`.
+/// The findings of this node as the leader of `default`.
 #[derive(Default)]
 pub(in crate::server) struct Surveys {
     pub(super) latest: watch::Sender<Option<Arc<Survey>>>,
-    /// What each unfinished journal's leader last said of its change of members.
+    /// The latest note from each unfinished journal's leader on its membership change.
     pub(super) notes: watch::Sender<BTreeMap<u64, String>>,
     /// Held during a survey, so that an older one never replaces a newer one.
     turn: Mutex<()>,
 }
 
 impl Host {
-    /// The journals of the node at `address`.
+    /// Lists the journals of the node at `address`.
     pub(in crate::server) async fn list_at(&self, address: &str) -> Result<ListJournalsResponse, Status> {
         let mut peer =
             CatalogClient::new(self.peers.channel(address)).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
@@ -54,7 +54,7 @@ impl Host {
             .into_inner())
     }
 
-    /// Makes a survey. `None` unless a quorum confirms that this node leads `default`, and no change of its voters is under way.
+    /// Makes a survey. Returns `None` unless a quorum confirms that this node leads `default`, and its voters are not changing.
     pub(in crate::server) async fn survey(&self) -> Option<Arc<Survey>> {
         let _turn = self.surveys.turn.lock().await;
         let survey = async {
@@ -99,7 +99,7 @@ impl Host {
             .then_some(survey)
     }
 
-    /// What a journal's change of members is doing. `None` when it is done.
+    /// Describes the progress of a journal's membership change. Returns `None` when it is done.
     pub(in crate::server) fn members_note(&self, survey: &Survey, number: u64) -> Option<String> {
         match survey.plan(number) {
             Plan::Done => None,
@@ -112,7 +112,7 @@ impl Host {
     }
 }
 
-/// Surveys while there are named journals: often if one needs something, and otherwise rarely.
+/// Makes surveys while there are named journals: often if a journal is unfinished, and otherwise rarely.
 pub(in crate::server) async fn run(host: &Host) -> Infallible {
     let mut catalogs = host.catalog.subscribe();
     let mut unseeded = BTreeMap::new();

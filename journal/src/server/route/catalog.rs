@@ -17,9 +17,9 @@ use redoubt_types::{JournalName, Quota};
 use std::time::Duration;
 use tonic::{Code, Request, Response};
 
-/// Editlogs that a disk quota must hold at least.
+/// The minimum number of editlogs that a disk quota must hold.
 const QUOTA_EDITLOGS_MIN: u64 = 8;
-/// How long a listing waits for a quorum's word.
+/// How long a listing waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 
 /// Checks a request for the leader, and returns the journal that it names.
@@ -84,7 +84,7 @@ impl Router {
     /// Commits a change, and returns whether it took effect.
     async fn commit(&self, node: &Node, change: CatalogChange) -> Result<bool, Refusal> {
         if node.state().catalog.is_unused() {
-            // The entry would end a node of an earlier version.
+            // A node of an earlier version would exit on this entry.
             let (me, members) = (node.identity().node, node.members());
             let others = members.iter().filter(|(id, _)| *id != me);
             try_join_all(others.map(|(_, peer)| self.knows_catalogs(&peer.name, &peer.address))).await?;
@@ -95,7 +95,7 @@ impl Router {
         Ok(verdict.map_err(not_proposed)?? == Verdict::Done)
     }
 
-    /// Returns whether the journal existed.
+    /// Creates a journal, and returns whether it already existed.
     async fn create(&self, node: &Node, r: v1::CreateJournalRequest) -> Result<bool, Refusal> {
         let name = addressed(node, &r.cluster_id, &r.journal)?;
         if name.is_default() {

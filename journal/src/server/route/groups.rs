@@ -11,7 +11,8 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 impl Router {
-    /// The journal's task does the joining: a caller that leaves must not cut Raft's start short.
+    /// Invites a copy to join its Raft group. The journal's task does the joining, so that a caller that disconnects can't interrupt Raft's
+    /// start.
     fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
         let join = request.join.ok_or("field `join` is missing")?;
         let slot = self

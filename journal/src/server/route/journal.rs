@@ -19,7 +19,8 @@ impl Journal for Router {
     type WatchWriterStream = Answers<v1::WatchWriterResponse>;
     type WatchEventsStream = Answers<v1::WatchEventsResponse>;
 
-    /// The first request chooses the journal. The call is answered before it comes, since a client may wait for that.
+    /// Serves a stream of appends, whose first request chooses the journal. The response stream opens before that request arrives, since a
+    /// client may wait for it.
     async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> Answer<Self::AppendStream> {
         let (host, access) = (self.0.clone(), Access::of(&request)?);
         let mut requests = request

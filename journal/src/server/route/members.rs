@@ -1,4 +1,4 @@
-//! A change of members, as its caller sees it: it begins with `default`, and is done when all journals have followed.
+//! Runs a membership change for its caller. The change begins with `default`, and is done when all journals have followed.
 
 use super::Router;
 use crate::raft::{Change, Changing, Node};
@@ -8,7 +8,7 @@ use redoubt_proto::InvalidField;
 use redoubt_proto::v1::{Reason, Refusal};
 
 impl Router {
-    /// Goes on with a change of members, if `cluster` is meant.
+    /// Takes the next step of a membership change, if `cluster` is this node's cluster.
     pub(super) async fn change(
         &self,
         default: &Node,
@@ -46,7 +46,7 @@ impl Router {
         }
     }
 
-    /// Why the voter called `old` can't leave `default` yet.
+    /// Returns the reason why the voter `old` can't leave `default` yet, if any.
     async fn must_stay(&self, default: &Node, old: &str, new: Option<&SeedMember>) -> Option<String> {
         let mut voters = default
             .settled_voters()?
@@ -62,12 +62,12 @@ impl Router {
         ))
     }
 
-    /// How far the named journals have followed.
+    /// Returns the progress of the change in the named journals.
     async fn progress(&self, new: Option<&SeedMember>) -> Changing {
         let Some(survey) = self.0.survey().await else {
             return Changing::GoesOn("the named journals are next".to_owned());
         };
-        // Only its answer tells a new node from the one that had its name and address before.
+        // Only its response distinguishes a new node from an earlier node with the same name and address.
         if let Some(new) = new.filter(|new| !survey.has_heard(new.node)) {
             return Changing::GoesOn(format!("{} does not answer", new.name));
         }

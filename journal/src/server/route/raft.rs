@@ -16,7 +16,7 @@ impl Router {
             .of_cluster(envelope.map_or("", |envelope| &envelope.cluster_id))
     }
 
-    /// Answers a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
+    /// Serves a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
     pub(in crate::server) async fn replicate(
         &self,
         mut requests: Messages<v1::RaftAppendRequest>,

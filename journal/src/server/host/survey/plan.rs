@@ -1,7 +1,7 @@
-//! What a survey means for each named journal. Pure.
+//! Derives each named journal's next step from a survey. This module is pure.
 //!
-//! A journal is *done* when its members are exactly the copies on the voters of `default`. Every copy has an incarnation of its own,
-//! so a copy that was lost and made again is replaced like a lost node (H6).
+//! A journal is *done* when its members are exactly the copies on the voters of `default`. Every copy has its own node id, so a copy that
+//! was lost and recreated is replaced like a lost node (H6).
 
 #[cfg(test)]
 mod tests;
@@ -13,10 +13,10 @@ use redoubt_types::{JournalName, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A voter of `default`, and its answer.
+/// A voter of `default`, and its response.
 pub(super) struct Voter {
     pub(super) member: SeedMember,
-    /// By number. `None` if the voter did not answer.
+    /// Its journals by number, or `None` if the voter did not respond.
     pub(super) journals: Option<BTreeMap<u64, ListedJournal>>,
 }
 
@@ -26,7 +26,7 @@ pub(in crate::server) struct Survey {
     pub(super) voters: Vec<Voter>,
 }
 
-/// What a journal needs.
+/// A journal's next step.
 #[derive(Debug, PartialEq)]
 pub(in crate::server) enum Plan {
     Done,
@@ -41,7 +41,7 @@ pub(in crate::server) struct Alignment {
     pub(in crate::server) cluster_id: String,
     pub(in crate::server) leader: Member,
     pub(in crate::server) voters: Vec<Member>,
-    /// For the empty copies, each with its node's address.
+    /// The requests for the empty copies, each with its node's address.
     pub(in crate::server) joins: Vec<(String, JoinRequest)>,
 }
 
@@ -50,7 +50,7 @@ impl Voter {
         self.journals.as_ref()?.get(&number)?.copy.as_ref()
     }
 
-    /// The member that this node should be in a journal. If it names no copy, it stays the member that it is.
+    /// Returns the member that this node should be in a journal. If the node reports no copy, that is its current member.
     fn wanted(&self, number: u64, members: &[Member]) -> Option<Member> {
         if let Some(copy) = self.copy(number) {
             return Some(Member {
@@ -92,7 +92,7 @@ impl Survey {
             .any(|voter| voter.member.node == node && voter.journals.is_some())
     }
 
-    /// Why a voter that answered has no open copy of the journal, if there is such a voter.
+    /// Returns the reason why a responding voter has no open copy of the journal, if there is such a voter.
     pub(super) fn straggler(&self, number: u64) -> Option<String> {
         let mut answered = self.voters.iter().filter(|voter| voter.journals.is_some());
         answered
@@ -105,8 +105,9 @@ impl Survey {
         self.voters.iter().all(|voter| voter.journals.is_some())
     }
 
-    /// A journal that must finish an earlier change before the voter `leaving` may go. Former voters no longer hear of the catalog, so
-    /// they must not be a majority of a journal. A silent voter may go regardless, unless no survey would find the journal afterwards.
+    /// Returns a journal that must finish an earlier change before the voter `leaving` may be removed. Former voters get no more catalog
+    /// updates, so they must not be a journal's majority. A silent voter may be removed anyway, unless no later survey would find the
+    /// journal.
     pub(in crate::server) fn depends_on(&self, leaving: NodeId) -> Option<&JournalName> {
         let depends = |number: u64| {
             let members = self
@@ -137,8 +138,9 @@ impl Survey {
             .map(|(_, name)| name)
     }
 
-    /// A new journal's voters, once a majority has copies. A node without one gets a *placeholder*, with the node's id in `default`. That
-    /// never votes, but it counts, so the journal needs as many disks for a commit as `default` does. The node's copy replaces it later.
+    /// Returns a new journal's voters, once a majority has copies. A node without a copy gets a *placeholder*, which has the node's id in
+    /// `default`. A placeholder never votes but counts as a voter, so a commit needs as many disks as in `default`. The node's copy
+    /// replaces it later.
     pub(super) fn first_voters(&self, number: u64) -> Option<Vec<SeedMember>> {
         if 2 * self.voters.iter().filter_map(|voter| voter.copy(number)).count() <= self.voters.len() {
             return None;
@@ -160,13 +162,13 @@ impl Survey {
         (by_id.len() == self.voters.len()).then(|| by_id.into_values().collect())
     }
 
-    /// The copy that knows most about the journal's members.
+    /// Returns the copy with the most current view of the journal's members.
     fn best_copy(&self, number: u64) -> Option<&JournalCopy> {
         let copies = self.voters.iter().filter_map(|voter| voter.copy(number));
         copies.max_by_key(|copy| (copy.term, copy.role == "leader", copy.leader.is_some()))
     }
 
-    /// What the journal `number` needs.
+    /// Returns the next step for the journal `number`.
     pub(in crate::server) fn plan(&self, number: u64) -> Plan {
         self.decide(number).unwrap_or_else(Plan::Wait)
     }
@@ -199,7 +201,7 @@ impl Survey {
             .iter()
             .find(is_missing)
             .map(|voter| voter.why_no_copy(number));
-        // The others are repaired without a missing node, but the journal must not get fewer voters for its sake.
+        // Other members can be repaired while a node is missing, but the journal must not lose voters because of that node.
         if voters.len() < self.voters.len()
             && membership
                 .configs

@@ -4,7 +4,7 @@ use crate::segment::ClusterMembershipSeed;
 use redoubt_proto::v1::{RaftMembership, raft_membership};
 use redoubt_types::{ClusterId, Quota, ReplId};
 
-/// What a node says of journal 1, whose members are the copies 11, 12 and 13 on the nodes 1, 2 and 3.
+/// A node's report on journal 1, whose members are the copies 11, 12 and 13 on the nodes 1, 2 and 3.
 #[derive(Clone, Copy)]
 enum Says {
     Nothing,

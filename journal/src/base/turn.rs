@@ -213,7 +213,7 @@ impl Turns {
 
     fn least_loaded(&self) -> Option<HolderId> {
         let idle = self.offers.values().filter(|(o, _)| o.folding == Folding::Idle);
-        // A replay keeps its name through a restart. The holder tells apart two replays that have the same name.
+        // A replay keeps its name across a restart. The holder id distinguishes two replays that have the same name.
         let rounds = |offer: &Offer| {
             let of_name = self
                 .failures_of

@@ -87,7 +87,7 @@ fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>
 }
 
 impl RaftService {
-    /// Answers a stream of entries whose `first` request has been read.
+    /// Serves a stream of entries whose `first` request has been read.
     pub(crate) fn replicate(
         &self,
         first: v1::RaftAppendRequest,

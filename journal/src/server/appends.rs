@@ -16,7 +16,7 @@ use tonic::Status;
 /// earlier entries, and a leader that waits too long for those responses refuses proposals.
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
-/// Answers each request once, in order.
+/// Sends one response for each request, in order.
 pub(super) fn answer(
     node: Arc<Node>,
     mut requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + Unpin + 'static,

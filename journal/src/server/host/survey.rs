@@ -25,7 +25,7 @@ use tonic::Status;
 
 /// The pause between two surveys while no journal needs a change.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
-/// How long a voter may take to answer.
+/// The deadline of a voter's response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How long a new journal waits for the remaining copies, once a majority has one.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);

@@ -1,12 +1,16 @@
-//! The RESP endpoint in front of the master: captures its effects, appends them to the journal, and holds
-//! every reply until the journal has committed what it depends on.
+//! The proxy is the RESP endpoint in front of the master. It captures the master's effects and appends them to the journal. It holds every
+//! reply until the journal has committed what the reply depends on.
 //!
-//! Modules in the order in which a write passes them: a client's command goes to the server ([`client`],
-//! [`upstream`]); its effects come back over the replication link ([`capture`]) and go to the journal
-//! ([`append`]); its reply waits for that ([`hold`]). How a server comes to be served at all is decided in
-//! [`takeover`], and what is served under is a [`session`]. A server that served before there was a journal comes in by [`adopt`]. What the server says of its commands is read in
-//! `commands`. How much clients may pass on is the [`pressure`],
-//! and a [`pause`] what they have forbidden each other. Which of several [`cells`] serves decides where a client is sent.
+//! A write passes these modules in order:
+//!
+//! 1. [`client`] and [`upstream`] forward the command to the server.
+//! 2. [`capture`] reads its effects from the replication link.
+//! 3. [`append`] sends them to the journal.
+//! 4. [`hold`] keeps the reply until they are committed.
+//!
+//! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`cells`]
+//! tracks which cell serves, and so where a client is sent. `commands` parses the server's command table. [`pressure`] limits how much
+//! clients may send, and [`pause`] implements `CLIENT PAUSE`.
 
 pub mod client;
 mod commands;
@@ -63,27 +67,27 @@ use tokio::sync::watch;
 /// Why the proxy can't run at all.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// What it was told makes no sense.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
-    /// Nobody could connect.
+    /// A port can't be opened.
     #[error("can't listen on {address}: {source}")]
     Listen {
-        /// Where.
+        /// The port's address.
         address: String,
-        /// What the operating system says.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Runs a proxy until `stop` is ready, and then ends it in order: nobody new is let in, clients get the answers to what they
-/// have sent and are closed, what was captured is committed, and the lease is given back. Dropping the future is a crash.
-/// It registers its credentials in `reloads`.
+/// Runs a proxy until `stop` is ready, and then shuts it down in order. It accepts no new clients, answers and closes the connected ones,
+/// commits the captured bytes, and releases the lease. Dropping the future acts as a crash. The proxy registers its credentials in
+/// `reloads`.
 ///
-/// The future is boxed: else the program that polls it would compile all of the proxy again.
+/// The future is boxed, or the program that polls it would compile the whole proxy again.
 ///
 /// # Errors
-/// See [`Error`]; everything that can go wrong later is waited for and tried again.
+/// When the proxy can't start: see [`Error`]. It retries every later failure.
 pub fn run(
     config: Config,
     env: Env,
@@ -257,7 +261,7 @@ async fn run_until(
             return;
         }
         drain.send_replace(true);
-        // The cell goes on as ever meanwhile: what they wait for must be committed.
+        // The cell keeps running meanwhile, because the clients' replies still need commits.
         if env.timeout(DRAIN_CLIENTS_MAX, &mut clients).await.is_err() {
             tracing::warn!("not all clients got their answers within {DRAIN_CLIENTS_MAX:?}; they are closed");
         }
@@ -267,7 +271,7 @@ async fn run_until(
     Ok(())
 }
 
-/// Tells the service manager whether this cell serves, whenever that changes.
+/// Reports to the service manager whether this cell serves, whenever that changes.
 async fn describe(env: Env, mut serving: watch::Receiver<Option<Arc<Session>>>) {
     loop {
         let epoch = serving.borrow_and_update().as_ref().map(|session| session.epoch);
@@ -292,7 +296,7 @@ async fn tell_metrics(env: &Env, place: &Place, told: Told, health: Health) -> R
     })
 }
 
-/// Has SIGHUP read the certificates again.
+/// Makes SIGHUP reload the certificates.
 fn register_certificates(
     reloads: &Reloads,
     tls: Option<TlsServer>,

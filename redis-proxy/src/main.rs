@@ -41,7 +41,7 @@ async fn run(config: Config, service: Service) -> Result<(), Box<dyn std::error:
     Ok(redoubt_proxy::run(config, env, Box::pin(asked_to_stop()), reloads).await?)
 }
 
-/// Allows no more clients than there are files for.
+/// Lowers the client limits to fit the limit of open files.
 fn fit(config: &mut Config, files: Option<u64>) {
     config.own_max = config.own_that_fit(files);
     let clients_max = config.clients_that_fit(files);

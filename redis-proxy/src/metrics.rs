@@ -1,4 +1,4 @@
-//! What monitoring reads of a proxy (docs/metrics.md lists it).
+//! Builds the proxy's metrics page. docs/metrics.md lists the metrics.
 
 use crate::cells::warnings::Warnings;
 use crate::client::places::Places;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// What is told of.
+/// The values that the metrics page reads.
 #[derive(Clone)]
 pub(crate) struct Told {
     pub(crate) env: Env,
@@ -22,7 +22,7 @@ pub(crate) struct Told {
 }
 
 impl Told {
-    /// What there is to tell now.
+    /// Returns the page with the current values.
     pub(crate) fn page(&self, warnings: &Warnings) -> Page {
         let mut page = Page::of("redoubt_proxy");
         let session = self.serving.borrow().clone().filter(|s| s.ended().is_none());

@@ -1,9 +1,10 @@
-//! CLIENT PAUSE: until when clients' commands are not passed on.
+//! Implements CLIENT PAUSE in the proxy.
 //!
-//! The server itself would pause the proxy's own connections too, and with them every fence: so it is never told, and the
-//! proxy keeps clients' requests instead. Decides what is paused, as the server would: the latest end that was asked for
-//! and the stronger kind win, and UNPAUSE ends both. What may write is the server's own table of commands. Promises that a
-//! pause begins only when the server has answered that the client may ask for such. Must not know a client's connection.
+//! The server would pause the proxy's own connections too, and with them every barrier. So the server never gets the command, and the proxy
+//! holds the clients' requests instead. It follows the server's rules: the latest end and the stronger kind win, and UNPAUSE ends any
+//! pause. The server's command table says which commands may write.
+//!
+//! A pause begins only after the server has confirmed that the client has the permission. This module must not know a client's connection.
 
 mod writes;
 
@@ -21,7 +22,7 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What is paused, the weaker first.
+/// The commands that a pause covers. The weaker kind comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Commands that write, or may.
@@ -37,27 +38,27 @@ struct Paused {
     kind: Kind,
 }
 
-/// What a client asks for.
+/// A client's request to pause or unpause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// A pause of so many milliseconds.
+    /// A pause of this many milliseconds.
     Pause(Kind, u64),
-    /// The end of any.
+    /// The end of any pause.
     Unpause,
 }
 
-/// What is to be done with a `CLIENT PAUSE` or `UNPAUSE`.
+/// What to do with a `CLIENT PAUSE` or `UNPAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judged {
-    /// The proxy does it.
+    /// The proxy executes it.
     Asks(Asked),
-    /// The server is to complain of it.
+    /// It is invalid, and the server returns the error.
     Wrong,
-    /// Some servers would do it, others complain.
+    /// Some servers would execute it, and others refuse it.
     Odd,
 }
 
-/// Judges a command; `None` for any other.
+/// Judges a `CLIENT PAUSE` or `UNPAUSE`. Returns `None` for any other command.
 pub fn judge(head: &RequestHead) -> Option<Judged> {
     if !head.is(0, "client") {
         return None;
@@ -72,7 +73,7 @@ pub fn judge(head: &RequestHead) -> Option<Judged> {
         _ => {}
     }
     let text = std::str::from_utf8(head.arg(2)).unwrap_or_default();
-    // As strictly as the server reads it: no `+`, no leading zero.
+    // Parse as strictly as the server does: no `+` and no leading zero.
     let number = text.parse::<i64>().ok().filter(|n| n.to_string() == text);
     let Some(ms) = number.and_then(|n| u64::try_from(n).ok()) else {
         return Some(Judged::Wrong);
@@ -87,7 +88,7 @@ pub fn judge(head: &RequestHead) -> Option<Judged> {
 }
 
 impl Asked {
-    /// As the code of a marker.
+    /// Encodes the request as the code of a marker.
     pub fn code(self) -> String {
         match self {
             Asked::Pause(Kind::All, ms) => format!("pause-all-{ms}"),
@@ -96,7 +97,7 @@ impl Asked {
         }
     }
 
-    /// What such a code means.
+    /// Decodes the code of a marker.
     pub fn of_code(code: &str) -> Option<Self> {
         if code == "unpause" {
             return Some(Asked::Unpause);
@@ -109,7 +110,7 @@ impl Asked {
     }
 }
 
-/// What of a session's clients is paused.
+/// The pause state of a session's clients.
 #[derive(Debug)]
 pub struct Pause {
     paused: watch::Sender<Option<Paused>>,
@@ -128,7 +129,7 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// A client has asked for it, and may: it is in force from now on.
+    /// Applies a client's request, which the server has allowed.
     pub fn ask(&self, asked: Asked, now: BootTime) {
         self.paused.send_modify(|paused| {
             let current = paused.filter(|p| now < p.until);
@@ -145,13 +146,13 @@ impl Pause {
         });
     }
 
-    /// Which commands may write, once that is known.
+    /// Returns the commands that may write, once they are known.
     pub fn writes(&self) -> Option<&Arc<Writes>> {
         self.writes.get()
     }
 }
 
-/// Waits until no thread acts on what was paused before, and then for a new fence.
+/// Waits until every thread sees the new pause state, and then for a new barrier.
 pub(crate) async fn spread(session: Arc<Session>, env: Env) {
     env.sleep_on_all_threads(Duration::ZERO).await;
     let mut waiter = session.hold.waiter();
@@ -159,7 +160,7 @@ pub(crate) async fn spread(session: Arc<Session>, env: Env) {
     waiter.released(ticket).await;
 }
 
-/// Asks the session's server which commands may write, unless somebody does.
+/// Starts the task that asks the server which commands may write, unless it was started before.
 fn learn(session: &Arc<Session>, env: &Env) {
     session.pause.learning.get_or_init(|| {
         let (session, env) = (Arc::clone(session), env.clone());
@@ -168,7 +169,7 @@ fn learn(session: &Arc<Session>, env: &Env) {
                 match ask(&session, &env).await {
                     Ok(writes) => {
                         let _first = session.pause.writes.set(Arc::new(writes));
-                        // Whoever waits is to look again.
+                        // Wake the waiting clients, so that they check again.
                         session.pause.paused.send_modify(|_| {});
                         return;
                     }
@@ -193,12 +194,12 @@ pub struct Watcher {
     env: Env,
     session: Arc<Session>,
     paused: Watched<Option<Paused>>,
-    /// The end that is awaited.
+    /// The timer for the end of the pause.
     end: Option<(BootTime, Timer)>,
 }
 
 impl Watcher {
-    /// Of this session's.
+    /// Creates a view of this session's pause.
     pub fn new(session: Arc<Session>, env: Env) -> Self {
         let paused = Watched::new(session.pause.paused.subscribe());
         Watcher {
@@ -209,7 +210,8 @@ impl Watcher {
         }
     }
 
-    /// What is paused now. The task is woken when that changes. As long as it is not known what may write, all does.
+    /// Returns the current pause, and wakes the task when that changes. Until the writing commands are known, a write pause covers all
+    /// commands.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Kind> {
         let Some(Paused { until, kind }) = self.paused.follow(cx) else {
             self.end = None;
@@ -218,7 +220,7 @@ impl Watcher {
         if self.end.as_ref().is_none_or(|(at, _)| *at != until) {
             self.end = Some((until, self.env.timer_until(until)));
         }
-        // Looked at before the timer is polled, which must not be once it is over.
+        // Check this first, because an expired timer must not be polled again.
         if self.env.now() >= until {
             return None;
         }
@@ -235,7 +237,7 @@ impl Watcher {
         Some(kind)
     }
 
-    /// Which commands may write, if those are paused.
+    /// Returns the commands that may write, if they are paused.
     pub fn held_writes(&self, paused: Option<Kind>) -> Option<Arc<Writes>> {
         paused.and(self.session.pause.writes().cloned())
     }

@@ -1,11 +1,14 @@
-//! How much clients may pass on to the server, so that its replica buffer is never overrun: capture would then be cut
-//! for good, and the session with it.
+//! Limits how much clients may send, so that the server's replica buffer never overflows. An overflow would cut capture for good, and end
+//! the session.
 //!
-//! Two bounds. What is written and not committed stops clients past a mark, and lets them go below half of it. And
-//! between two fences no more than a fixed number of bytes is passed on, since what the server has written is known
-//! only from fences: clients that are let go all at once, after an outage say, could else write any amount before
-//! anybody knew of it. The first is weighed at the fence, before the second lets anybody go: were that left to the task
-//! that captures, several fences' worth could pass until its turn came. Must not know a socket.
+//! There are two limits:
+//!
+//! - Clients stop when the uncommitted bytes exceed a maximum, and resume below half of it.
+//! - At most a fixed number of request bytes is forwarded between two barriers, since only barriers show how much the server has written.
+//!   Otherwise clients that resume all at once, as after an outage, could write any amount unnoticed.
+//!
+//! Each barrier checks the first limit before it lifts the second. If the capture task did that check, several barriers' worth of requests
+//! could pass before it ran. This module must not know a socket.
 
 use redoubt_env::planted;
 use redoubt_types::Offset;
@@ -14,21 +17,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
-/// How many request bytes had been passed on at some moment.
+/// The number of request bytes that had been forwarded at some moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(u64);
 
-/// What is between the clients and the server's replica buffer.
+/// The backpressure that protects the server's replica buffer.
 #[derive(Debug)]
 pub struct Pressure {
     uncommitted_max: u64,
     known: Mutex<Known>,
     on: watch::Sender<bool>,
-    /// Request bytes that were passed on in all.
+    /// The total of forwarded request bytes.
     passed: AtomicU64,
-    /// How many of them had been when the newest fence that was answered was asked for.
+    /// The value of `passed` when the newest answered barrier was sent.
     fenced_at: AtomicU64,
-    /// Told at each fence.
+    /// Notified at each barrier.
     fenced: Notify,
 }
 
@@ -53,7 +56,7 @@ impl Known {
 }
 
 impl Pressure {
-    /// None yet. Clients are stopped at more than `uncommitted_max` bytes beyond what is committed, now `committed`.
+    /// Creates the state at the offset `committed`. Clients stop when more than `uncommitted_max` bytes are uncommitted.
     pub(crate) fn new(uncommitted_max: u64, committed: Offset) -> Self {
         Pressure {
             uncommitted_max,
@@ -71,7 +74,7 @@ impl Pressure {
         }
     }
 
-    /// Capture stands here. While it is down nothing may be written: it could not be told to be durable (H12).
+    /// Records capture's progress. While capture is down nothing may be written, because it could not be confirmed as durable (H12).
     pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {
         let mut known = self.lock();
         known.captured = captured;
@@ -80,21 +83,20 @@ impl Pressure {
         self.weigh(known);
     }
 
-    /// What is written and not committed, bytes.
+    /// Returns the number of bytes that are written and not committed.
     pub(crate) fn uncommitted(&self) -> u64 {
         self.lock().uncommitted()
     }
 
-    /// How much has been passed on, to be asked *before* a fence is: what is passed on while it is under way is not among
-    /// what it tells of.
+    /// Returns how much has been forwarded. Call it *before* sending a barrier, which does not cover later requests.
     pub(crate) fn mark(&self) -> Mark {
         Mark(self.passed.load(Ordering::Relaxed))
     }
 
-    /// A fence that was asked for at `asked` told how far the server has written.
+    /// Records the server's offset from a barrier that was sent at `asked`.
     pub(crate) fn written(&self, written: Offset, asked: Mark) {
         let mut known = self.lock();
-        // Several ask for fences, so that answers may overtake each other.
+        // Several connections send barriers, so their replies may overtake each other.
         known.written = known.written.max(written);
         self.weigh(known);
         let counted = if planted::on("fence_counts_what_came_after_it") {
@@ -105,8 +107,8 @@ impl Pressure {
         self.count_until(counted);
     }
 
-    /// A fence that was asked for at `asked` was answered with `-BUSY`: so was what came right before it, and none of that has
-    /// written anything. What was passed on just before the server became busy may have, one fence's worth at most.
+    /// Records that a barrier sent at `asked` got `-BUSY`. The requests right before it were refused too, and wrote nothing. Requests from
+    /// just before the server became busy may have written, but at most one barrier's worth.
     pub(crate) fn refused(&self, asked: Mark) {
         self.count_until(asked);
     }
@@ -116,39 +118,39 @@ impl Pressure {
         self.fenced.notify_waiters();
     }
 
-    /// What the server has written counts although it is not captured yet: after an outage that is what waits in its
-    /// replica buffer, and clients that came on top of it would have it overrun.
+    /// Turns backpressure on or off. Bytes count as soon as the server has written them, even if they are not captured. After an outage
+    /// they fill its replica buffer, and more writes would overflow it.
     fn weigh(&self, mut known: MutexGuard<'_, Known>) {
         let uncommitted = known.uncommitted();
         known.heavy |= uncommitted > self.uncommitted_max;
         known.heavy &= uncommitted >= self.uncommitted_max / 2;
         let now = known.heavy || known.capture_is_down;
-        // Under the lock, or an older verdict could be told last.
+        // Publish under the lock, or an older verdict could be published last.
         self.on.send_if_modified(|on| std::mem::replace(on, now) != now);
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        // Each of its fields is valid by itself, so a panicked holder left it usable.
+        // Each field is valid by itself, so the state is still usable after a panic.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `bytes` of requests were passed on to the server.
+    /// Records that `bytes` of requests were forwarded.
     pub(crate) fn passed(&self, bytes: usize) {
         self.passed.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Whether requests may be passed on before the next fence.
+    /// Whether requests may be forwarded before the next barrier.
     pub(crate) fn may_pass(&self) -> bool {
-        // In this order: `passed` is never below the mark that was taken of it.
+        // Load in this order, so that `passed` is never below the mark.
         let fenced_at = self.fenced_at.load(Ordering::Relaxed);
         let since = self.passed.load(Ordering::Relaxed).saturating_sub(fenced_at);
         since < PASSED_BYTES_MAX || planted::on("passed_without_bound")
     }
 
-    /// Has a fence asked with `ask`, unless requests may be passed on already, and waits for it. Cancel-safe.
+    /// Requests a barrier with `ask` and waits for it, unless requests may already be forwarded. Cancel-safe.
     pub(crate) async fn wait_fence(&self, ask: impl FnOnce()) {
         let fenced = self.fenced.notified();
-        // Only now that the next one can't be missed.
+        // Check only now, when the next barrier can't be missed.
         if self.may_pass() {
             return;
         }
@@ -156,14 +158,14 @@ impl Pressure {
         fenced.await;
     }
 
-    /// Has a fence asked with `ask`, and waits until one is answered, be it that the server is busy. Cancel-safe.
+    /// Requests a barrier with `ask`, and waits until one is answered, even with `BUSY`. Cancel-safe.
     pub(crate) async fn next_fence(&self, ask: impl FnOnce()) {
         let fenced = self.fenced.notified();
         ask();
         fenced.await;
     }
 
-    /// Whether clients are not to be read now; the receiver tells of changes.
+    /// Subscribes to whether clients are held back.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.on.subscribe()
     }

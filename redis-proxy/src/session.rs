@@ -1,8 +1,7 @@
-//! A session: one server process, one replid, one epoch, bound together.
+//! A session binds one server process, one replid and one epoch.
 //!
-//! When one of the three changes the session ends, and nothing that it held is ever released. A cut capture
-//! link is no such change. The session knows no socket: clients, fence and capture hold it and ask whether
-//! it is over.
+//! When any of the three changes, the session ends, and its held replies are never released. A cut capture link is not such a change. The
+//! session knows no socket. Clients, the barrier task and capture share it, and ask whether it is over.
 
 use crate::append::lapse::Lapse;
 use crate::client::peers::Peers;
@@ -20,12 +19,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// When something was asked of the server, by what was known then. To be taken *before* it is asked.
+/// The proxy's state when it sent one of its own commands. Take it *before* sending.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
-    /// What had been passed on.
+    /// How much had been forwarded.
     pub(crate) passed: Passed,
-    /// How often the server had been found free.
+    /// How many times the server had been found free.
     free: u64,
     at: BootTime,
 }
@@ -35,15 +34,15 @@ pub(crate) struct Mark {
 pub enum EndReason {
     /// A higher epoch exists.
     Fenced(String),
-    /// The server process, its role or its replid is not the session's any more.
+    /// The server's process, role or replid has changed.
     ServerChanged(String),
-    /// Capture could not go on where it stopped: the server's backlog no longer reaches there.
+    /// Capture could not resume, because the server's backlog no longer reaches back that far.
     CaptureLost(String),
-    /// The stream is not one that can be journalled.
+    /// The stream is malformed, and can't be journalled.
     BadStream(String),
     /// The journal refused an append for good.
     AppendRefused(String),
-    /// The program ends.
+    /// The proxy stops, or hands over to another cell.
     Shutdown,
 }
 
@@ -60,51 +59,50 @@ impl fmt::Display for EndReason {
     }
 }
 
-/// What a session binds, and whether it is over. Shared by everything that serves under it.
+/// The state of a session. Every task that serves under the session shares it.
 #[derive(Debug)]
 pub struct Session {
     /// The writer's epoch.
     pub epoch: Epoch,
-    /// The replid under which the server writes; the lineage's last.
+    /// The replid that the server writes under. It is the last of the lineage.
     pub replid: ReplId,
     /// The server process.
     pub run_id: RunId,
-    /// The way to the server.
+    /// The server's address and credentials.
     pub upstream: Upstream,
-    /// What decides when a reply may leave.
+    /// Decides when a reply may leave.
     pub hold: Hold,
-    /// What tells which reads need not wait for that.
+    /// Decides which reads need not wait for a commit.
     pub clean: CleanReads,
-    /// What decides whether requests may be passed on.
+    /// Decides whether requests may be forwarded.
     pub pressure: Pressure,
-    /// What its clients have paused.
+    /// The state of `CLIENT PAUSE`.
     pub pause: Pause,
-    /// Whom it serves.
+    /// The proxy's own connections to the server.
     pub peers: Peers,
-    /// The clients that it serves.
+    /// Counts the session's clients.
     pub(crate) presence: Presence,
-    /// When its lease last lapsed.
+    /// When the lease last lapsed.
     pub(crate) lapse: watch::Sender<Lapse>,
-    /// Another cell is to take over: nobody comes in any more, and those who are there get their answers and are closed.
+    /// Set for a handover. No new client is admitted, and connected ones get their replies and are closed.
     leaving: watch::Sender<bool>,
     ended: watch::Sender<Option<EndReason>>,
     tally: Mutex<Tally>,
     server_commands: OnceLock<Arc<ServerCommands>>,
-    /// Until when nobody is to blame for waiting, nanoseconds of the boot-time clock.
+    /// Waiting before this time does not count for the release deadline. In nanoseconds of the boot-time clock.
     excused_until: AtomicU64,
 }
 
-/// What is kept for monitoring alone.
+/// Values that only monitoring uses.
 #[derive(Debug, Default)]
 struct Tally {
     last_commit: Option<BootTime>,
-    /// What each worker owes its clients.
+    /// The bytes that each worker owes its clients.
     owed: Vec<Total>,
 }
 
 impl Session {
-    /// A session that has just begun. Clients are stopped at more than `uncommitted_max` bytes written and not
-    /// committed.
+    /// Creates a session. Clients stop when more than `uncommitted_max` bytes are written and not committed.
     pub fn new(
         epoch: Epoch,
         replid: ReplId,
@@ -133,18 +131,18 @@ impl Session {
         }
     }
 
-    /// In which commands' answers the server itself speaks, once that is known.
+    /// Returns the commands whose replies come from the server itself, once they are known.
     pub(crate) fn server_commands(&self) -> Option<&Arc<ServerCommands>> {
         self.server_commands.get()
     }
 
-    /// Takes what the server says of its commands. It does not change within a session, the first that comes stands.
+    /// Sets the server's command table. The table does not change within a session, so the first one stays.
     pub(crate) fn know_server(&self, commands: ServerCommands) {
         let _ = self.server_commands.set(Arc::new(commands));
     }
 
-    /// The release deadline of what has waited since `since` counts from here: not while a script keeps the server busy, nor
-    /// while a large write is on its way to the journal and gets on.
+    /// Returns when the release deadline starts for a wait that began at `since`. It restarts while a script keeps the server busy, and
+    /// while the journal makes progress on a large write.
     pub(crate) fn counts_from(&self, since: BootTime) -> BootTime {
         let excused = Duration::from_nanos(self.excused_until.load(Ordering::Relaxed));
         since.max(BootTime::new(excused))
@@ -155,7 +153,7 @@ impl Session {
         self.excused_until.fetch_max(now, Ordering::Relaxed);
     }
 
-    /// Something is about to be asked of the server, `now`.
+    /// Returns the mark for a command that the proxy is about to send.
     pub(crate) fn mark(&self, now: BootTime) -> Mark {
         Mark {
             passed: self.pressure.mark(),
@@ -164,7 +162,7 @@ impl Session {
         }
     }
 
-    /// A fence was asked for at `asked`, and its answer, received by `now`, means this. To be told before the fence is used.
+    /// Records the `meaning` of a barrier that was sent at `asked` and answered by `now`. Call it before using the barrier.
     pub(crate) fn asked(&self, meaning: &Meaning, asked: Mark, now: BootTime) {
         match meaning {
             Meaning::Busy(says) => self.refused_as_busy(says, asked, now),
@@ -173,16 +171,16 @@ impl Session {
         }
     }
 
-    /// Has a fence asked, and waits for an answer to one. Cancel-safe.
+    /// Requests a barrier, and waits until one is answered. Cancel-safe.
     pub(crate) async fn next_fence(&self) {
         self.pressure.next_fence(|| self.hold.ask_for_fence()).await;
     }
 
-    /// The server has answered what was asked at `asked` with this error, since a script keeps it busy.
+    /// Records that the server refused a command sent at `asked` with the error `says`, because a script keeps it busy.
     pub(crate) fn refused_as_busy(&self, says: &str, asked: Mark, now: BootTime) {
         self.excuse(now);
         self.hold.server_is_busy(says, asked.free, asked.at);
-        // Only now: it wakes those who wait to know.
+        // This comes last, because it wakes the tasks that check whether the server is busy.
         self.pressure.refused(asked.passed);
     }
 
@@ -190,7 +188,7 @@ impl Session {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The journal has committed something of it by `now`.
+    /// Records a commit at `now`.
     pub(crate) fn committed_at(&self, now: BootTime) {
         self.tally().last_commit = Some(now);
         if *self.pressure.watch().borrow() {
@@ -198,22 +196,22 @@ impl Session {
         }
     }
 
-    /// When it last did, if ever.
+    /// Returns the time of the last commit, if any.
     pub(crate) fn last_commit(&self) -> Option<BootTime> {
         self.tally().last_commit
     }
 
-    /// `owed` is what one more worker owes its clients.
+    /// Registers a worker's count of the bytes that it owes its clients.
     pub(crate) fn counts(&self, owed: Total) {
         self.tally().owed.push(owed);
     }
 
-    /// Bytes of answers that clients who share a connection have not been given yet.
+    /// Returns the bytes of replies that shared clients have not received yet.
     pub(crate) fn owed(&self) -> u64 {
         self.tally().owed.iter().map(|owed| owed.get() as u64).sum()
     }
 
-    /// Ends the session, unless it is over already: the first reason stands.
+    /// Ends the session. If it is already over, the first reason stays.
     pub fn end(&self, reason: EndReason) {
         self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
@@ -224,8 +222,7 @@ impl Session {
         });
     }
 
-    /// Ends the session when what is returned is dropped, if it is not over by then: for tasks without which it is of no use,
-    /// however they end.
+    /// Returns a guard that ends the session when it is dropped. Tasks that the session can't do without hold one.
     pub(crate) fn end_with_guard(self: &Arc<Self>, why: &'static str) -> EndGuard {
         EndGuard {
             session: Arc::clone(self),
@@ -234,22 +231,22 @@ impl Session {
         }
     }
 
-    /// Has clients leave: nobody comes in any more, and those who are there get the answers to what they have sent.
+    /// Stops admitting clients. Connected ones get the replies to their commands so far, and are closed.
     pub(crate) fn leave(&self) {
         self.leaving.send_replace(true);
     }
 
-    /// Whether clients are to leave.
+    /// Subscribes to whether clients must leave.
     pub(crate) fn leaving(&self) -> watch::Receiver<bool> {
         self.leaving.subscribe()
     }
 
-    /// Whether a client may come in.
+    /// Whether the session admits new clients.
     pub(crate) fn is_open(&self) -> bool {
         self.ended().is_none() && !*self.leaving.borrow()
     }
 
-    /// Why the session is over, `None` while it is not.
+    /// Returns why the session is over, or `None` while it lasts.
     pub fn ended(&self) -> Option<EndReason> {
         self.ended.borrow().clone()
     }
@@ -264,7 +261,7 @@ impl Session {
     }
 }
 
-/// See [`Session::end_with_guard`].
+/// Ends the session when it is dropped: see [`Session::end_with_guard`].
 pub(crate) struct EndGuard {
     session: Arc<Session>,
     why: &'static str,
@@ -272,7 +269,7 @@ pub(crate) struct EndGuard {
 }
 
 impl EndGuard {
-    /// Lets the task end without the session once `may_end` is true.
+    /// Makes the guard leave the session running once `may_end` is true.
     pub(crate) fn unless(mut self, may_end: watch::Receiver<bool>) -> Self {
         self.may_end = Some(may_end);
         self

@@ -1,18 +1,18 @@
-//! Hold: every reply waits here until it may leave.
+//! Holds every reply until it may leave.
 //!
-//! The shell around the [`gate`]: a lock, a watermark that clients read without it, and the wakers of those
-//! that wait. Promises that a client is woken when its ticket is released, and only then. Must not know what
-//! a reply looks like, nor who its client is.
+//! This is the shell around the [`gate`]: a lock, a watermark that clients read without the lock, and the wakers of waiting clients. A
+//! client is woken when its ticket is released. This module must not know what a reply looks like, or which client it belongs to.
 //!
-//! Three parties meet here: clients take tickets ([`Waiter`]), the fence task gives batches their fence point
-//! ([`Hold::next_batch`], [`Hold::fenced`]), and the append side tells what is committed and how long the
-//! lease lasts ([`Hold::on_appended`], [`Hold::on_renewed`]).
+//! It has three kinds of users:
 //!
-//! What else an answer waits for is that clients who cache have heard of it (`caches`).
+//! - Clients take tickets ([`Waiter`]).
+//! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::fenced`]).
+//! - The append side reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
 //!
-//! What need not wait for a commit at all is told by [`CleanReads`]. While a script keeps the server busy there are no fences:
-//! [`Hold::server_is_busy`] tells so, and whoever keeps replies may then let go those that [`Expected`] finds to reveal
-//! nothing.
+//! A write's reply also waits until caching clients have its invalidations (`caches`). [`CleanReads`] decides which reads need no commit.
+//!
+//! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing,
+//! according to [`Expected`], may then leave.
 
 mod caches;
 mod clean;
@@ -47,23 +47,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// What is known of whether a script keeps the server busy.
+/// Whether a script keeps the server busy, as far as the proxy knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerIs {
-    /// It has answered a moment ago.
+    /// The server replied a moment ago.
     Free,
-    /// It has refused to.
+    /// The server refused the last barrier as busy.
     Busy,
-    /// It may have become busy since it was last asked.
+    /// The server may have become busy since it was last asked.
     Unasked,
 }
 
-/// What a server says that a script keeps busy.
+/// The refusal of a server that a script keeps busy.
 #[derive(Clone, Debug)]
 pub struct Busy {
-    /// Its words.
+    /// The server's error.
     pub says: Arc<str>,
-    /// When it was last asked. It may be free again by now: nobody is refused on this word for what they sent later.
+    /// When the server was last asked. It may be free again by now, so a command that arrived later is not refused on this basis.
     pub asked_at: BootTime,
 }
 
@@ -76,44 +76,43 @@ pub struct Hold {
 struct Shared {
     env: Env,
     state: Mutex<State>,
-    /// Copy of the gate's `released_end`, so that a client that is woken takes no lock.
+    /// A copy of the gate's `released_end`, so that a woken client takes no lock.
     released_end: AtomicU64,
-    /// Told when the open batch gets its first reply.
+    /// Notified when the open batch gets its first reply.
     joined: Notify,
-    /// Copy of the gate's horizon, for whoever keeps batches of its own.
+    /// A copy of the gate's horizon, for the gates of shared connections.
     horizon: watch::Sender<Horizon>,
-    /// When the newest fence was received on which replies depend.
+    /// When the newest barrier that replies depend on was answered.
     fenced_at: watch::Sender<BootTime>,
-    /// What the server says of a script that keeps it busy, if its last answer to a question of ours was that.
+    /// The server's refusal, if its last reply to the proxy's own commands was `BUSY`.
     busy: watch::Sender<Option<Busy>>,
-    /// How often it was found free. Changed only within a change of `busy`.
+    /// How many times the server was found free. It changes only under the lock of `busy`.
     times_free: AtomicU64,
-    /// When it last was, nanoseconds of the boot-time clock.
+    /// When the server was last found free, in nanoseconds of the boot-time clock.
     free_at: AtomicU64,
-    /// Clients that are to hear of writes before their answers leave.
+    /// The caching clients, which must get a write's invalidations before its reply leaves.
     caches: Arc<Caches>,
-    /// The end of the batches of which those have heard.
+    /// The end of the batches whose round the caching clients have heard.
     told_end: AtomicU64,
-    /// The clients that have sent a change of the server's functions, and have not got its reply.
+    /// The number of clients that have sent a change of the server's functions, and have not got its reply.
     function_changes: AtomicU64,
 }
 
 struct State {
     gate: Gate,
-    /// Who waits for which batch, oldest first; a client once per batch at most.
+    /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
     waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
-    /// Who waits for a batch that is released, until caching clients have heard of it.
+    /// The clients whose batch is released, but still waits for the caching clients.
     waiting_untold: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
 }
 
 impl Hold {
-    /// The hold of a session that begins when `committed` is committed and the lease lasts until
-    /// `lease_until` (its margin taken off).
+    /// Creates the hold of a session that begins at the offset `committed`, with a lease until `lease_until` (less its margin).
     pub fn new(committed: Offset, lease_until: BootTime, env: Env) -> Self {
         Hold::before(Horizon::new(committed, lease_until), env)
     }
 
-    /// The hold of a session that begins with this horizon.
+    /// Creates the hold of a session that begins with this horizon.
     pub fn before(horizon: Horizon, env: Env) -> Self {
         let state = State {
             gate: Gate::before(horizon),
@@ -138,13 +137,13 @@ impl Hold {
         }
     }
 
-    /// A client's access to the hold. One task may wait on it at a time.
+    /// Returns a new client's handle on the hold. One task at a time may wait on it.
     pub fn waiter(&self) -> Waiter {
         Waiter::of(self.clone())
     }
 
-    /// Waits until something joined the open batch and no other batch waits for its fence, and seals it. For
-    /// the fence task, which MUST send the fence only now: see [`gate`]. Cancel-safe.
+    /// Waits until the open batch has a reply and no other batch waits for its barrier, and seals it. The barrier task MUST send the
+    /// barrier only after this: see [`gate`]. Cancel-safe.
     pub async fn next_batch(&self) -> BatchId {
         loop {
             let joined = self.shared.joined.notified();
@@ -155,17 +154,16 @@ impl Hold {
         }
     }
 
-    /// Has a fence asked although nobody's replies wait for one.
+    /// Requests a barrier although no reply waits for one.
     pub fn ask_for_fence(&self) {
         self.lock().gate.join();
         self.shared.joined.notify_one();
     }
 
-    /// Gives the sealed batch its fence point. The fence's answer has just been received: the clock is read
-    /// here, after that.
+    /// Gives the sealed batch its barrier offset. Call it right after receiving the barrier's reply, because it reads the clock.
     ///
     /// # Errors
-    /// When the point is below an earlier one: the session must end.
+    /// When the offset is below an earlier one. The session must then end.
     pub fn fenced(&self, batch: BatchId, point: Offset) -> Result<(), FenceWentBack> {
         let at = self.shared.env.now();
         let round = self.begin_round();
@@ -174,7 +172,8 @@ impl Hold {
         fenced
     }
 
-    /// Replies depend on a fence that was received at `at`. For whoever keeps batches of its own; [`Hold::fenced`] does it by itself.
+    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this, and [`Hold::fenced`] does it for
+    /// the others.
     pub fn note_fence(&self, at: BootTime) {
         self.shared.fenced_at.send_if_modified(|newest| {
             let is_newer = *newest < at;
@@ -183,40 +182,41 @@ impl Hold {
         });
     }
 
-    /// Waits until replies depend on a fence of which it is not known whether it is of the present. Cancel-safe.
+    /// Waits until replies depend on a barrier that is not known to be current. Cancel-safe.
     pub async fn wants_round(&self) {
         let horizon = self.horizon();
         let mut fenced_at = self.shared.fenced_at.subscribe();
-        // The sender is ours: it can't be gone.
+        // This can't fail, because `self` holds the sender.
         let _ = fenced_at.wait_for(|at| !horizon.borrow().is_present(*at)).await;
     }
 
-    /// A fence was answered: clients that cache are to hear of what it is for before that leaves.
+    /// Begins a round of the caching clients, after a barrier was answered. The barrier's replies wait until they have heard it.
     pub fn begin_round(&self) -> Round {
         self.shared.caches.begin()
     }
 
-    /// The last round in which all of those were heard; the receiver tells of changes.
+    /// Subscribes to the last round that all caching clients have heard.
     pub fn heard(&self) -> watch::Receiver<Round> {
         self.shared.caches.heard()
     }
 
-    /// A client begins to cache what it reads, until what is returned is dropped.
+    /// Registers a caching client until the returned guard is dropped.
     pub fn cache(&self) -> Cache {
         self.shared.caches.join()
     }
 
-    /// A client is about to send a command that changes the server's functions.
+    /// Records that a client is about to send a command that changes the server's functions.
     pub(crate) fn begin_function_change(&self) {
         self.shared.function_changes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// That client has got its replies. A client that leaves earlier stays counted, since its change may be executed at any time.
+    /// Records that such a client has got its replies. A client that leaves earlier stays counted, since its change may be executed at any
+    /// time.
     pub(crate) fn end_function_change(&self) {
         self.shared.function_changes.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Lets clients that cache hear of writes, for as long as it is polled.
+    /// Runs the rounds of the caching clients, for as long as it is polled.
     pub async fn tell_caches(&self) {
         let (caches, env) = (&self.shared.caches, &self.shared.env);
         let mut heard = caches.heard();
@@ -229,12 +229,11 @@ impl Hold {
         tokio::join!(caches.run(|d| env.sleep_on_all_threads(d)), telling);
     }
 
-    /// An append was answered: everything before `end` is committed. `sent_at` is when the attempt that was
-    /// answered was handed to the network; `lease` is the duration in force and `margin` what its holder
-    /// takes off.
+    /// Records an append's response: everything before `end` is committed. `sent_at` is when the successful attempt was handed to the
+    /// network. `lease` is the lease's duration, and `margin` is the part that its holder subtracts.
     ///
-    /// Only a new commit renews the lease and is a round; a `duplicate`, the success of a retry, proves that
-    /// its bytes are committed and nothing more (H14).
+    /// Only a new commit renews the lease and counts as a quorum round. A `duplicate`, the success of a retry, proves only that its bytes
+    /// are committed (H14).
     pub fn on_appended(
         &self,
         end: Offset,
@@ -252,7 +251,7 @@ impl Hold {
         });
     }
 
-    /// A renewal of the lease that was sent at `sent_at` succeeded.
+    /// Records a successful renewal of the lease that was sent at `sent_at`.
     pub fn on_renewed(&self, sent_at: BootTime, lease: Duration, margin: Duration) {
         self.change(|gate| {
             gate.lease(sent_at.plus(lease.saturating_sub(margin)));
@@ -260,34 +259,34 @@ impl Hold {
         });
     }
 
-    /// A quorum that was asked at `sent_at` or later said that this epoch is the writer's.
+    /// Records that a quorum, asked at `sent_at` or later, confirmed this epoch as the writer's.
     pub fn on_confirmed(&self, sent_at: BootTime) {
         self.change(|gate| gate.round(sent_at));
     }
 
-    /// What the journal has committed, as far as the hold was told.
+    /// Returns the committed end, as far as the hold knows.
     pub fn committed(&self) -> Offset {
         self.lock().gate.committed_end()
     }
 
-    /// How many clients wait for a commit, for monitoring.
+    /// Returns how many clients wait for a commit, for monitoring.
     pub(crate) fn waiting(&self) -> u64 {
         let state = self.lock();
         let wakers = state.waiting.iter().flat_map(|(_, wakers)| wakers);
-        // One that waits for several batches is one.
+        // A client that waits for several batches counts once.
         wakers.map(Arc::as_ptr).collect::<BTreeSet<_>>().len() as u64
     }
 
-    /// What fence points are compared with, for whoever keeps batches of its own; the receiver tells of changes.
+    /// Subscribes to the horizon, for the gates of shared connections.
     pub fn horizon(&self) -> watch::Receiver<Horizon> {
         self.shared.horizon.subscribe()
     }
 
-    /// The server has answered a question of the proxy's own. MUST be told before any fence that it gives so: whoever sees an answer
-    /// that had to wait for one is not refused afterwards on the word of an older one.
+    /// Records that the server has answered one of the proxy's own commands. The caller MUST do this before it uses the barrier from that
+    /// reply. Otherwise a client could get a reply that waited for the barrier, and then be refused because of an older `BUSY`.
     ///
-    /// An answer from before a script began can't be told from one that waited for its end, so either clears "busy". Commands then wait
-    /// for the next refusal instead of getting this one.
+    /// A reply from before a script began looks like one that waited for its end, so either clears "busy". Commands then wait for the next
+    /// refusal instead of getting this one.
     pub fn server_is_free(&self) {
         let now = self.shared.env.now().since_boot().as_nanos() as u64;
         self.shared.free_at.store(now, Ordering::Relaxed);
@@ -297,17 +296,17 @@ impl Hold {
         });
     }
 
-    /// The server answers no questions any more: nobody is refused on the word of an earlier answer.
+    /// Records that the server no longer answers. No client is then refused because of an earlier `BUSY`.
     pub fn server_is_silent(&self) {
         self.shared.busy.send_if_modified(|told| told.take().is_some());
     }
 
-    /// When the server last answered a question of the proxy's own, on any connection.
+    /// Returns when the server last answered one of the proxy's own commands, on any connection.
     pub(crate) fn free_at(&self) -> BootTime {
         BootTime::new(Duration::from_nanos(self.shared.free_at.load(Ordering::Relaxed)))
     }
 
-    /// What is known at `now` of whether a script keeps the server busy.
+    /// Returns whether a script keeps the server busy at `now`, as far as the proxy knows.
     pub fn server_is(&self, now: BootTime) -> ServerIs {
         match () {
             () if self.is_busy() => ServerIs::Busy,
@@ -316,13 +315,13 @@ impl Hold {
         }
     }
 
-    /// How often it has, to be looked up before the server is asked.
+    /// Returns how many times the server was found free. Read it before sending a command to the server.
     pub fn times_free(&self) -> u64 {
         self.shared.times_free.load(Ordering::Relaxed)
     }
 
-    /// The server has answered a question of the proxy's own with this error, since a script keeps it busy. It was asked at `asked_at`, when
-    /// it had been found free `times_free` times: an answer that was overtaken by a better one says nothing.
+    /// Records that the server refused one of the proxy's own commands with the error `says`, because a script keeps it busy. The command
+    /// was sent at `asked_at`, when the count was `times_free`. The refusal is ignored if the server was found free since.
     pub fn server_is_busy(&self, says: &str, times_free: u64, asked_at: BootTime) {
         let mut begins = false;
         self.shared.busy.send_if_modified(|told| {
@@ -337,7 +336,7 @@ impl Hold {
             true
         });
         if begins {
-            // Somebody has to find out when that is over.
+            // Further barriers must detect when the script ends.
             self.ask_for_fence();
             let state = self.lock();
             for waker in state.waiting.iter().flat_map(|(_, wakers)| wakers) {
@@ -346,22 +345,22 @@ impl Hold {
         }
     }
 
-    /// What the server says while a script keeps it busy; the receiver tells whenever it has said so again.
+    /// Subscribes to the busy server's refusal. Each repeated refusal counts as a change.
     pub fn busy(&self) -> watch::Receiver<Option<Busy>> {
         self.shared.busy.subscribe()
     }
 
-    /// Whether a script keeps the server busy, as far as is known.
+    /// Whether a script keeps the server busy, as far as the proxy knows.
     pub fn is_busy(&self) -> bool {
         self.shared.busy.borrow().is_some()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // The gate is valid between any two statements of its own, so a panicked holder left it usable.
+        // The gate is valid between any two of its statements, so it is still usable after a panic.
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the gate and wakes those whose batches that released.
+    /// Changes the gate, and wakes the clients whose batches are now released.
     fn change<T>(&self, f: impl FnOnce(&mut Gate) -> T) -> T {
         let mut released = Vec::new();
         let mut state = self.lock();
@@ -379,7 +378,7 @@ impl Hold {
         }
         let untold = released.iter().filter(|(batch, _)| batch.get() >= told_end);
         state.waiting_untold.extend(untold.cloned());
-        // Before the wakers, and under the lock so that two changes can't store in the wrong order.
+        // Store before waking, and under the lock, so that two changes can't store in the wrong order.
         self.shared.released_end.store(end, Ordering::Release);
         self.shared.told_end.store(told_end, Ordering::Release);
         let horizon = state.gate.horizon();

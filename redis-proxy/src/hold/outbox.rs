@@ -1,12 +1,12 @@
-//! One client's replies, and the rule by which each may leave.
+//! Holds one client's replies, and applies the rule by which each may leave.
 //!
 //! ```text
 //!  client ◀─ released │ held, in pieces │ incoming ◀─ server
 //! ```
 //!
-//! Incoming bytes become held only with a [`Ticket`]. Held bytes can't be read, and become released only through a gate's
-//! [`Released`]. They leave in order, so a piece that waits keeps back everything behind it. The first piece leaves when its
-//! batch meets these [conditions](super::gate):
+//! Incoming bytes become held only with a [`Ticket`]. Held bytes can't be read, and become released only through a gate's [`Released`].
+//! They leave in order, so a piece that waits keeps back everything behind it. The first piece leaves when its batch meets these
+//! [conditions](super::gate):
 //!
 //! | piece | conditions | why these are enough |
 //! |---|---|---|
@@ -24,18 +24,18 @@ use redoubt_types::limits::CLIENT_HELD_PIECES_MAX;
 use redoubt_types::{BootTime, Offset};
 use std::collections::VecDeque;
 
-/// What a reply is, as far as that decides what it waits for.
+/// The properties of a reply that decide what it waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyKind {
-    /// What follows from its command.
+    /// The properties that follow from its command.
     pub answered: Answered,
-    /// It shows these keys and nothing else.
+    /// The keys that the reply shows, if it shows nothing else.
     pub reads: Option<ReadKeys>,
-    /// It tells a caching client that a key has changed.
+    /// Set if the reply is an invalidation for a caching client.
     pub invalidates: Option<Invalidates>,
 }
 
-/// How sure it is that a reply is only an invalidation.
+/// How certain it is that a reply is only an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invalidates {
     /// It is a push that only the server can send.
@@ -44,9 +44,9 @@ pub enum Invalidates {
     Maybe,
 }
 
-/// What the outbox asks about a reply that may be able to leave before its batch.
+/// The facts that the outbox needs in order to release a reply before its batch.
 pub trait EarlyRelease {
-    /// Whether a script keeps the server busy, so that it gives no fences.
+    /// Whether a script keeps the server busy, so that it refuses barriers.
     fn server_is_busy(&self) -> bool;
 
     /// MUST be false if an indexed effect past `committed` may have touched one of the keys.
@@ -63,7 +63,7 @@ struct Piece {
 }
 
 impl Piece {
-    /// The table at the top of this module.
+    /// Applies the table at the top of this module.
     fn may_leave(&self, released: &Released, early: &impl EarlyRelease) -> bool {
         let (ticket, kind) = (self.ticket, &self.kind);
         let is_clean = |keys| early.are_clean(keys, released.committed);
@@ -76,7 +76,7 @@ impl Piece {
 }
 
 impl ReplyKind {
-    /// A kind that waits at least as long as each of the two.
+    /// Returns a kind that waits at least as long as each of the two.
     fn merged(self, other: Self) -> Self {
         ReplyKind {
             answered: Answered {
@@ -89,13 +89,13 @@ impl ReplyKind {
     }
 }
 
-/// One client's replies. See the module.
+/// One client's replies, in one buffer: released bytes, then held ones, then incoming ones.
 #[derive(Debug, Default)]
 pub struct Outbox {
     bytes: BytesMut,
     released_end: usize,
     held_end: usize,
-    /// The bytes between these two ends, oldest first.
+    /// The pieces between `released_end` and `held_end`, oldest first.
     held: VecDeque<Piece>,
     /// How many of the pieces have invalidations.
     invalidations: usize,
@@ -104,7 +104,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// An outbox that begins with the result of another one's [`Outbox::take_released`].
+    /// Creates an outbox that begins with the result of another outbox's [`Outbox::take_released`].
     pub fn owing(bytes: BytesMut) -> Self {
         Outbox {
             released_end: bytes.len(),
@@ -120,18 +120,18 @@ impl Outbox {
         self.incoming_since.get_or_insert(now);
     }
 
-    /// Room for `at_least` more incoming bytes.
+    /// Returns the buffer, with space for `at_least` more incoming bytes.
     pub fn tail(&mut self, at_least: usize) -> &mut impl BufMut {
         self.bytes.reserve(at_least);
         &mut self.bytes
     }
 
-    /// The bytes that are not held yet.
+    /// Returns the bytes that are not held yet.
     pub fn incoming(&self) -> &[u8] {
         &self.bytes[self.held_end..]
     }
 
-    /// Replaces the incoming bytes from `start` on with what `rewrite` makes of them.
+    /// Replaces the incoming bytes from `start` on with the output of `rewrite`.
     pub fn rewrite<T>(&mut self, start: usize, rewrite: impl FnOnce(&[u8], &mut BytesMut) -> T) -> T {
         let old = &self.incoming()[start..];
         let mut new = BytesMut::with_capacity(old.len());
@@ -144,7 +144,7 @@ impl Outbox {
     /// Holds the first `len` incoming bytes.
     ///
     /// # Panics
-    /// When there are fewer: later bytes would leave with this ticket.
+    /// When there are fewer, because later bytes would then leave with this ticket.
     pub fn hold(&mut self, len: usize, ticket: Ticket, kind: ReplyKind, now: BootTime) {
         let incoming = self.incoming().len();
         assert!(len <= incoming, "can't hold {len} of {incoming} bytes");
@@ -172,10 +172,10 @@ impl Outbox {
         }
     }
 
-    /// Appends the proxy's own answer to a command that no server got. It waits only for the replies before it.
+    /// Appends the proxy's own reply to a command that no server got. It waits only for the replies before it.
     ///
     /// # Panics
-    /// When a reply is incoming: it would leave in this answer's place.
+    /// When a reply is incoming, because that would leave in this reply's place.
     pub fn refuse(&mut self, answer: &[u8]) {
         assert_eq!(self.held_end, self.bytes.len(), "a reply is incoming");
         self.bytes.extend_from_slice(answer);
@@ -186,7 +186,7 @@ impl Outbox {
         }
     }
 
-    /// Releases what may leave, and returns all bytes that may be written to the client.
+    /// Releases the pieces that may leave, and returns all bytes that may be written to the client.
     pub fn release(&mut self, released: &Released, early: &impl EarlyRelease) -> &[u8] {
         while let Some(piece) = self.held.front()
             && piece.may_leave(released, early)
@@ -198,7 +198,7 @@ impl Outbox {
         &self.bytes[..self.released_end]
     }
 
-    /// The client has taken the first `n` released bytes.
+    /// Records that the client has taken the first `n` released bytes.
     pub fn written(&mut self, n: usize) {
         self.released_end -= n;
         self.held_end -= n;
@@ -235,7 +235,7 @@ impl Outbox {
         self.released_end > 0 || kept.all(|piece| piece.kind.invalidates.is_none())
     }
 
-    /// When the oldest bytes that wait were received.
+    /// Returns when the oldest waiting bytes were received.
     pub fn held_since(&self) -> Option<BootTime> {
         self.held
             .front()
@@ -253,12 +253,12 @@ impl Outbox {
         self.released_end > 0
     }
 
-    /// The number of held pieces.
+    /// Returns the number of held pieces.
     pub fn pieces(&self) -> usize {
         self.held.len()
     }
 
-    /// The number of bytes that were not written.
+    /// Returns the number of bytes that were not written.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -1,15 +1,14 @@
-//! Which keys effects have touched that the journal may not have committed yet.
+//! Indexes the keys that effects have touched, to decide whether a read can have seen uncommitted data.
 //!
-//! Decides whether a read can have seen anything that could still be lost. Promises to call nothing clean that an effect up
-//! to [`Touched::indexed`] may have touched; what is unclear counts as touching everything (H21). Must not know a reply, a
-//! client or a connection.
+//! A key is never called clean if an uncommitted effect up to [`Touched::indexed`] may have touched it. An unclear effect counts as
+//! touching every key (H21). This module must not know a reply, a client or a connection.
 //!
-//! Every argument of an effect counts as a key, in whatever database: that needs no knowledge of where a command has its
-//! keys, and there are more of them than of keys only (H21: `MOVE` and `COPY` name databases that no key specification
-//! tells). For each *slot* that keys fall into it is kept where the last such effect ended; two keys in one slot are taken
-//! for one. So nothing is ever removed, memory is constant, and the answer errs to one side only.
+//! Every argument of an effect counts as a key, in every database. That needs no knowledge of key positions, and can only add keys (H21:
+//! `MOVE` and `COPY` name databases that no key specification shows). Keys are hashed into *slots*, and each slot stores where its last
+//! effect ended. Two keys in one slot count as one. So nothing is ever removed, memory is constant, and the only possible error is to call
+//! a clean key dirty.
 //!
-//! The end of the *group* counts, not of the command within it: half a transaction may be on the disks of a majority and
+//! The index stores the end of the *transaction*, not of the command within it. Half a transaction may be on the disks of a majority and
 //! never join the journal (H3).
 
 use super::keyed::{Effect, Keyed};
@@ -19,7 +18,7 @@ use redoubt_resp::stream::commands;
 use redoubt_types::Offset;
 use redoubt_types::limits::{REQUEST_HEAD_ARG_BYTES_MAX, REQUEST_HEAD_ARGS_MAX, TOUCHED_SLOTS};
 
-/// The arguments of a read: its keys are among them.
+/// The slots of a read's arguments, which include its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadKeys {
     slots: [u32; REQUEST_HEAD_ARGS_MAX],
@@ -27,7 +26,7 @@ pub struct ReadKeys {
 }
 
 impl ReadKeys {
-    /// Of a command that is known to touch no key but those that it names. `None` if not all of it is shown.
+    /// Returns the slots of a command that touches only the keys that it names. `None` if the head does not show all arguments.
     pub fn of(head: &RequestHead) -> Option<Self> {
         if head.args.len() < head.arg_count {
             return None;
@@ -48,18 +47,18 @@ impl ReadKeys {
     }
 }
 
-/// The index. See the module.
+/// The index from key slots to the end of the last transaction that touched them.
 #[derive(Debug)]
 pub struct Touched {
-    /// Where the last group ended that touched a key of this slot.
+    /// For each slot, the end of the last transaction that touched one of its keys.
     ends: Box<[Offset]>,
-    /// Where the last group ended that may have touched any key.
+    /// The end of the last transaction that may have touched any key.
     everything: Offset,
     indexed: Offset,
 }
 
 impl Touched {
-    /// Nothing is touched by what follows `start`, a group boundary before which everything is committed.
+    /// Creates an empty index at `start`, a transaction boundary before which everything is committed.
     pub fn new(start: Offset) -> Self {
         Touched {
             ends: vec![Offset::ZERO; TOUCHED_SLOTS].into(),
@@ -68,7 +67,7 @@ impl Touched {
         }
     }
 
-    /// The next group of the stream ends at `end`; `None` when its bytes can't be looked at any more.
+    /// Indexes the stream's next transaction, which ends at `end`. `bytes` is `None` if they are no longer available.
     pub fn group(&mut self, bytes: Option<&[u8]>, end: Offset, keyed: Option<&Keyed>) {
         let known = match (bytes, keyed) {
             (Some(bytes), Some(keyed)) => self.touch_named(bytes, end, keyed),
@@ -80,7 +79,7 @@ impl Touched {
         self.indexed = end;
     }
 
-    /// Whether that was all that the group can touch.
+    /// Marks the keys that the transaction names. Returns whether it can touch no others.
     fn touch_named(&mut self, group: &[u8], end: Offset, keyed: &Keyed) -> bool {
         for command in commands(group) {
             let Ok(command) = command else {
@@ -99,12 +98,12 @@ impl Touched {
         true
     }
 
-    /// End of what is indexed: what a fence point beyond it covers may have touched anything.
+    /// Returns the end of the indexed stream. Effects beyond it may have touched any key.
     pub fn indexed(&self) -> Offset {
         self.indexed
     }
 
-    /// Whether everything that has touched these keys, as far as is indexed, ended at or before `committed`.
+    /// Whether all indexed effects on these keys ended at or before `committed`.
     pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
         let touched = |slot: u32| self.ends[slot as usize] > committed;
         let by_name = keys.slots().any(touched) && !planted::on("h21_keys_are_not_asked");
@@ -113,7 +112,7 @@ impl Touched {
     }
 }
 
-/// The slot of a key, by its first bytes: as many as are shown of a command's argument.
+/// Returns the slot of a key. It hashes only as many bytes as a command's head shows of an argument.
 fn slot_of(key: &[u8]) -> u32 {
     let shown = &key[..key.len().min(REQUEST_HEAD_ARG_BYTES_MAX)];
     crc32fast::hash(shown) % TOUCHED_SLOTS as u32

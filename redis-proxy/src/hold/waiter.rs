@@ -1,4 +1,4 @@
-//! One client's place in the hold: which batch its answers wait for, and what wakes it.
+//! Tracks the batches that one client's replies wait for, and wakes the client when they are released.
 
 use super::{BatchId, EarlyRelease, Hold, Outbox, ReadKeys, Released, Round, Ticket};
 use futures_util::task::AtomicWaker;
@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 
-/// One client's access to the hold.
+/// One client's handle on the hold.
 pub struct Waiter {
     hold: Hold,
     waker: Arc<AtomicWaker>,
-    /// The first and the last batch that it joined since it last had nothing to wait for.
+    /// The first and the last batch that the client has joined since it last had nothing to wait for.
     joined: Option<(BatchId, BatchId)>,
 }
 
 impl Waiter {
-    /// That of a new client.
+    /// Creates the waiter of a new client.
     pub(super) fn of(hold: Hold) -> Self {
         Waiter {
             hold,
@@ -26,7 +26,7 @@ impl Waiter {
         }
     }
 
-    /// Puts bytes that were just received from the server into the open batch, and lets the fence task know.
+    /// Adds a reply that was just received to the open batch, and notifies the barrier task.
     pub fn ticket(&mut self) -> Ticket {
         let shared = &self.hold.shared;
         let mut state = self.hold.lock();
@@ -49,7 +49,7 @@ impl Waiter {
         ticket
     }
 
-    /// What the session's gate has released. Dedicated connections get no clean reads.
+    /// Returns what the session's gate has released. Dedicated connections get no clean reads.
     pub fn progress(&self) -> Released {
         // Both only rise, so the order of these loads does not matter.
         Released {
@@ -60,7 +60,7 @@ impl Waiter {
         }
     }
 
-    /// Whether no invalidation in `outbox` waits for more than `round`, or the client itself.
+    /// Whether the invalidations in `outbox` wait only for `round`, or for the client itself.
     pub fn has_told(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
         outbox.would_tell(&released, self)
@@ -71,7 +71,7 @@ impl Waiter {
         self.progress().unchanging(ticket)
     }
 
-    /// Whether anybody caches what it reads.
+    /// Whether any client caches its reads.
     pub fn has_caches(&self) -> bool {
         !self.hold.shared.caches.is_empty()
     }
@@ -81,8 +81,8 @@ impl Waiter {
         self.hold.shared.function_changes.load(Ordering::SeqCst) == 0
     }
 
-    /// Has `waker` woken at every release of a ticket of this client. To be called *before*
-    /// [`Waiter::progress`], or a release between the two is missed.
+    /// Registers `waker` for every release of this client's tickets. Call it *before* [`Waiter::progress`], or a release between the two is
+    /// missed.
     pub fn register(&self, waker: &Waker) {
         self.waker.register(waker);
     }
@@ -112,7 +112,7 @@ impl EarlyRelease for Waiter {
 }
 
 impl Drop for Waiter {
-    /// Forgets the waker, so that clients which come and go while nothing is committed leave nothing behind.
+    /// Removes the waker, so that clients that come and go while nothing is committed leak no memory.
     fn drop(&mut self) {
         let mut state = self.hold.lock();
         let Some((first, last)) = self.joined.filter(|(_, last)| *last >= state.gate.released_end()) else {
@@ -126,7 +126,7 @@ impl Drop for Waiter {
         {
             wakers.retain(|w| !Arc::ptr_eq(w, &self.waker));
         }
-        // Batches of which nobody is left would pile up as well.
+        // Batches without clients would pile up as well.
         state
             .waiting
             .retain(|(batch, wakers)| *batch < first || !wakers.is_empty());

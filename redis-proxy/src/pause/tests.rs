@@ -37,7 +37,7 @@ fn what_is_asked_is_read_as_the_server_reads_it() {
         ("CLIENT PAUSE x y z", Some(Wrong)),
         ("CLIENT PAUSE 9223372036854775808", Some(Wrong)),
         ("CLIENT PAUSE 1 x", Some(Wrong)),
-        // Valkey 9.1 takes this one.
+        // Valkey 9.1 accepts this form.
         ("CLIENT PAUSE 1 2 3", Some(Odd)),
         ("CLIENT LIST", None),
         ("CLIENT", None),
@@ -74,7 +74,7 @@ fn the_latest_end_and_the_stronger_kind_win() {
     assert_eq!(now(&pause), Some((Kind::All, at(100))));
     pause.ask(Asked::Pause(Kind::Write, 500), at(20));
     assert_eq!(now(&pause), Some((Kind::All, at(520))));
-    // One that is over does not count.
+    // An expired pause does not count.
     pause.ask(Asked::Pause(Kind::Write, 1), at(520));
     assert_eq!(now(&pause), Some((Kind::Write, at(521))));
     pause.ask(Asked::Unpause, at(520));

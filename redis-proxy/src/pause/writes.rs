@@ -1,23 +1,23 @@
-//! Which commands write, or may: what `CLIENT PAUSE … WRITE` keeps back.
+//! Lists the commands that may write, which `CLIENT PAUSE … WRITE` holds back.
 
 use crate::commands::commands;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 use std::collections::BTreeSet;
 
-/// They do not write by their flags, but what they do may be replicated: servers keep them back too, by a flag that `COMMAND`
-/// does not tell.
+/// These commands lack the `write` flag, but their effects may be replicated. Servers pause them too, by a flag that `COMMAND` does not
+/// show.
 const ALSO: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];
 
 /// The server's commands that may write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
-    /// In lower case, a subcommand behind `|`.
+    /// The names in lower case. A subcommand follows a `|`.
     names: BTreeSet<Box<[u8]>>,
 }
 
 impl Writes {
-    /// From the answer to `COMMAND`.
+    /// Builds the list from the reply to `COMMAND`.
     pub fn of(answer: &Value) -> Self {
         let mut names: BTreeSet<Box<[u8]>> = ALSO.iter().map(|name| name.as_bytes().into()).collect();
         let writing = commands(answer).filter(|command| command.has_any(&["write"]));
@@ -25,7 +25,7 @@ impl Writes {
         Writes { names }
     }
 
-    /// Whether this command may write. EXEC is not: that depends on what was queued.
+    /// Whether this command may write. It is false for EXEC, which depends on the queued commands.
     pub fn may_write(&self, head: &RequestHead) -> bool {
         let mut name = head.name().to_ascii_lowercase();
         if self.names.contains(name.as_slice()) {

@@ -1,8 +1,8 @@
-//! What a server holds that the journal does not have, kept as a file before the server is fed again.
+//! Saves a former master's dataset to a file before the server is fed again, if it holds writes that the journal lacks.
 //!
-//! Most often nobody was promised these writes: their clients got no answer. A person may want them all the same. But once most of the
-//! journal's nodes were lost (docs/recovery.md), they may be the last copy of what was acknowledged. So what can't be judged is kept. A
-//! server that has written no more than a master does by itself is left alone, as after each handover.
+//! Usually these writes were never acknowledged, but an administrator may still want them. After most of the journal's nodes were lost
+//! (docs/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is not
+//! saved if the server has written only what every master writes by itself, as after each handover.
 
 use super::look::{Look, Past};
 use crate::adopt::snapshot::Snapshot;
@@ -21,27 +21,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// What is looked at, instead of being kept unseen: a few commands. More has hardly been written by a master itself.
+/// The most extra bytes that are inspected. A master hardly writes more by itself, so with more the dataset is saved without a check.
 const LOOKED_AT_MAX: u64 = 64 * 1024;
-/// How long those may take to come.
+/// How long those bytes may take to arrive.
 const COMES_WITHIN: Duration = Duration::from_secs(5);
-/// What a master writes by itself.
+/// The commands that a master writes to its stream by itself.
 const ITS_OWN: [&str; 3] = ["ping", "select", "replconf"];
 
-/// A master that is to be fed.
+/// A master that is about to become a replica.
 pub(super) struct Former<'a> {
     pub(super) env: &'a Env,
     pub(super) client: &'a Client,
     pub(super) upstream: &'a Upstream,
-    /// What it says of itself.
+    /// The server's reported state.
     pub(super) look: &'a Look,
 }
 
 impl Former<'_> {
-    /// Keeps its dataset in `dir` if it holds a write that the journal does not have. Returns where, and how many bytes of its stream that were.
+    /// Saves the dataset in `dir` if it holds a write that the journal lacks. Returns the file's path, and how many bytes of the stream the
+    /// journal lacks.
     ///
     /// # Errors
-    /// A sentence: why it could not be kept.
+    /// When the dataset can't be saved. The error is a sentence.
     pub(super) async fn keep(&self, dir: &Path) -> Result<Option<(PathBuf, u64)>, String> {
         let (run_id, offset) = (self.look.server.run_id, self.look.replication.offset);
         let own = match self.client.describe(RPC_DEADLINE).await {
@@ -50,7 +51,7 @@ impl Former<'_> {
                 lineage: journal.lineage,
                 tail: journal.position.tail,
             }),
-            // Nobody says what the journal has.
+            // The journal does not respond, so assume that it has nothing.
             Err(_) => offset.get(),
         };
         if own == 0 || (own <= LOOKED_AT_MAX && self.wrote_nothing(own).await) {
@@ -74,7 +75,7 @@ impl Former<'_> {
 
     /// Writes the dataset to `part`, and makes it durable as `path`. Both lie in `dir`.
     async fn save(&self, part: &Path, path: &Path, dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
-        // The server is not made to fork for a directory that can't be written.
+        // Test the directory first, so that the server does not fork in vain.
         self.env.files().open(part, Mode::CreateNew)?;
         self.env.files().remove(part)?;
         let snapshot = Snapshot::ask(self.env, self.upstream, self.look.server.run_id).await?;
@@ -86,13 +87,13 @@ impl Former<'_> {
             files.rename(&part, &path)?;
             files.sync_dir(&dir)
         };
-        // On a thread of its own: this cell passes clients on meanwhile.
+        // Sync on another thread, because this cell forwards clients meanwhile.
         let (done, synced) = oneshot::channel();
         self.env.spawn_thread("aside", move || drop(done.send(sync())))?;
         Ok(synced.await??)
     }
 
-    /// Whether the last `own` bytes of its stream are what a master writes by itself. `false` if they can't be had.
+    /// Whether the last `own` bytes of the stream have only commands that a master writes by itself. `false` if they can't be read.
     async fn wrote_nothing(&self, own: u64) -> bool {
         let target = Target {
             upstream: self.upstream.clone(),

@@ -1,20 +1,28 @@
-//! One way to become master, as a pure state machine.
+//! The one way to become master, as a pure state machine.
 //!
-//! Decides the order of the steps from "a server is there" to "it serves", and what happens when one of them
-//! fails: acquire the next epoch, have the replica fed to exactly the final tail, record the session,
-//! REPLICAOF NO ONE, capture with overlap, record the lineage, serve; or resume a live master; or demote it;
-//! or refuse what is not ours. Exactly one action is out at a time, and every event is the answer to it, but
-//! for [`Event::Fenced`], which may come at any time while an epoch is held. Knows no socket, no journal and
-//! no clock. Its rules are those of docs/protocol.md.
+//! It decides the order of the steps, and what happens when one fails. A replica goes through these steps:
+//!
+//! 1. Acquire the next epoch.
+//! 2. Wait until the replica is fed exactly to the final tail.
+//! 3. Record the session.
+//! 4. Send REPLICAOF NO ONE.
+//! 5. Attach capture, and check the overlap.
+//! 6. Record the lineage.
+//! 7. Serve.
+//!
+//! A live master is resumed or demoted instead, and a foreign server is refused. Exactly one action is pending at a time, and every event
+//! is its result. The exception is [`Event::Fenced`], which may come at any time while an epoch is held. This module knows no socket,
+//! journal or clock. It follows the rules in docs/protocol.md.
 //!
 //! No two steps may be swapped:
-//! - the session record before REPLICAOF NO ONE: else a proxy that dies between the two leaves a master that
-//!   the journal can't tell from one that wrote under an older epoch;
-//! - where a live master is resumed, capture before the session record: an adopted server counts as nobody's until there is one, and
-//!   is never fed. If its capture is refused, what it holds may be nowhere else (H22);
-//! - the lineage record before serving and before the first append: else a takeover finds bytes under a
-//!   replid that nobody knows, or clients wrote to a server whose history has no name;
-//! - the check (H16) after the grant: before it the tail is not final.
+//!
+//! - The session record precedes REPLICAOF NO ONE. Otherwise a proxy that dies between the two leaves a master that the journal can't
+//!   distinguish from one that wrote under an older epoch.
+//! - When a live master is resumed, capture precedes the session record. An adopted server is never fed while there is no record. If its
+//!   capture is refused, its data may exist nowhere else (H22).
+//! - The lineage record precedes serving and the first append. Otherwise a takeover finds bytes under an unknown replid, or clients write
+//!   to a server whose history has no name.
+//! - The check (H16) follows the grant, because the tail is not final before it.
 
 mod phase;
 
@@ -28,31 +36,31 @@ use redoubt_env::planted;
 use redoubt_types::{Epoch, LineageStep, Offset, ReplId, RunId};
 use std::time::Duration;
 
-/// How often a server that is being fed, or is not there, is looked at. A takeover waits half of it.
+/// How often to inspect a server that is being fed, or is absent. On average a takeover waits half of this.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How often one that is being fed is looked at at first: it mostly lacks no more than what was under way.
+/// How often to inspect a server at the start of feeding. It usually lacks only the bytes that were in flight.
 const LOOK_FIRST_EVERY: Duration = Duration::from_millis(5);
-/// For how long.
+/// How long that faster polling lasts.
 const LOOK_FIRST_FOR: Duration = Duration::from_millis(500);
-/// How long to wait before a server or a journal that did not answer is asked again.
+/// The pause before retrying a server or a journal that did not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// How often a cell that stands by asks for the lease, at least: news that it is free may be late, as after the death of the node that told them.
+/// The longest pause between a standby's requests for the lease. The notice that the lease is free may come late, as when the node that
+/// sends it has died.
 const LEASE_EVERY: Duration = Duration::from_millis(100);
-/// What its waiting begins with.
+/// The start of a standby's reason for waiting.
 pub(super) const STANDS_BY: &str = "another writer has the lease";
-/// How often a server that can't be used is looked at: somebody has to do something first.
+/// How often to inspect a refused server. An administrator has to act first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
-/// How long a replica may make no progress before the epoch is given back (H18), so that another cell can
-/// take it. Longer than a replica's own reconnect, which takes a second.
+/// How long a replica may make no progress before the lease is released for another cell (H18). It is longer than a replica's own
+/// reconnect, which takes a second.
 const FEED_STALL_MAX: Duration = Duration::from_millis(2500);
-/// First pause after a failure that followed another one; it doubles.
+/// The pause after the second failure in a row. It doubles with each further one.
 const RETRY_MIN: Duration = Duration::from_millis(100);
-/// Longest pause between attempts.
+/// The longest pause between attempts.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// A session that lasted this long was a success: the next attempt begins at once.
+/// A session that lasted this long counts as a success, so the next attempt begins at once.
 const SESSION_GOOD: Duration = Duration::from_secs(10);
-/// How long serving is put off for another cell's wall clock at most (H10): a clock that is years ahead must
-/// not stop everything.
+/// The longest that serving is delayed for another cell's wall clock (H10). A clock that is years ahead must not stop everything.
 const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The state machine. One per process.
@@ -63,19 +71,19 @@ pub struct Takeover {
     phase: Phase,
     /// The last epoch that was granted to this process.
     last_epoch: Option<Epoch>,
-    /// Another process may have served since this one did (H10).
+    /// Whether another process may have served since this one did (H10).
     foreign_past: bool,
-    /// The process whose backlog is set.
+    /// The server process whose backlog is configured.
     prepared: Option<RunId>,
-    /// A live master that can't be resumed: capture was refused once, and would be again.
+    /// A live master that can't be resumed. Its capture was refused once, and would be again.
     unresumable: Option<RunId>,
-    /// A process that can't become the journal's, whatever it is fed: its bytes were others, or it passed over some, or could
-    /// (H17). With how that was told, since behind enough fed bytes nobody would see it any more.
+    /// A server process that no feeding can repair, and the reason. Its bytes differed from the journal's, or it skipped commands or could
+    /// have (H17). The reason is remembered, because enough further bytes would hide the evidence.
     poisoned: Option<(RunId, String)>,
-    /// The last epoch was given back because the replay did not feed the server to the tail. The cell asks for no other epoch until the
-    /// replay works, or it would keep winning the lease against cells that can serve (H18).
+    /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no other epoch until
+    /// the replay works, or it would keep winning the lease against cells that can serve (H18).
     unfed: Option<Unfed>,
-    /// Attempts in a row that came to nothing.
+    /// The number of failed attempts in a row.
     failures: u32,
 }
 
@@ -89,7 +97,7 @@ enum Unfed {
 }
 
 impl Takeover {
-    /// A cell whose server is to be the replica of `replay` whenever it may not serve.
+    /// Creates the state machine of a cell. Its server must be a replica of `replay` whenever it does not serve.
     pub fn new(replay: String) -> Self {
         Takeover {
             replay,
@@ -104,7 +112,7 @@ impl Takeover {
         }
     }
 
-    /// Takes the answer to the action that is out, and says what to do next.
+    /// Takes the result of the pending action, and returns the next action.
     pub fn step(&mut self, event: Event, t: Moment) -> Action {
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         match (phase, event) {
@@ -115,14 +123,14 @@ impl Takeover {
             (Phase::Looking, Event::Looked(look)) => self.looked(look),
             (Phase::Describing(look), Event::Described(past)) => self.described(look, *past),
             (Phase::Demoting, Event::Done) => {
-                // It is fed anew: what was known of it is over.
+                // The server is fed anew, so the earlier findings no longer apply.
                 self.unresumable = None;
                 self.prepared = None;
                 self.look()
             }
             (Phase::Acquiring(seen), Event::Granted(grant)) => self.granted(*grant, seen),
             (Phase::Acquiring(_), Event::LeaseHeld(after, why)) => {
-                // Not for how long: that is another text each time.
+                // Drop the remaining time, which would change the text at each attempt.
                 let who = why.split(" for another ").next().unwrap_or_default();
                 let why = format!("{STANDS_BY}: {who}");
                 self.wait(after.clamp(LOOK_EVERY, LEASE_EVERY), why)
@@ -169,11 +177,11 @@ impl Takeover {
             }
             (Phase::AwaitingWall(path, run_id, replid), _) => self.serve(path, run_id, replid),
             (Phase::RecordingSession(path, _), Event::Failed(why)) if path.past.is_unserved() => {
-                // With the record, its gap to the journal is no reason any more to leave the server as it is. So none is made for a link
-                // that may be gone by then.
+                // Once the record exists, a gap to the journal no longer protects the server from being demoted. So don't retry the record:
+                // the capture link may be gone by then.
                 self.again(why)
             }
-            // Whether a record was made is not known: the journal takes the same one twice.
+            // The record may or may not exist. The journal accepts the same one twice.
             (Phase::RecordingSession(path, look), Event::Failed(_)) => self.record_session(path, look),
             (Phase::RecordingLineage(path, run_id, replid), Event::Failed(_)) => {
                 self.record_lineage(path, run_id, replid)
@@ -186,7 +194,7 @@ impl Takeover {
         }
     }
 
-    /// Whether an epoch is held that is on its way to serving, or serves: its lease is to be kept.
+    /// Whether the cell holds an epoch that serves or is about to. Its lease must then be renewed.
     pub fn holds_epoch(&self) -> bool {
         self.phase.holds_epoch()
     }
@@ -205,7 +213,7 @@ impl Takeover {
         }
     }
 
-    /// Somebody has to do something; nothing is changed on the server meanwhile.
+    /// Waits for an administrator, and changes nothing on the server meanwhile.
     fn refuse(&mut self, why: String) -> Action {
         self.phase = Phase::Idle;
         Action::Wait {
@@ -223,7 +231,7 @@ impl Takeover {
         }
     }
 
-    /// Begins again: at once after a first failure, later and later after more of them.
+    /// Starts over: at once after a first failure, and with growing pauses after more.
     fn again(&mut self, why: String) -> Action {
         let pause = match self.failures {
             0 => Duration::ZERO,
@@ -233,7 +241,7 @@ impl Takeover {
         self.wait(pause, why)
     }
 
-    /// Gives the epoch back before anything else: a cell that can't use it must not keep others waiting.
+    /// Releases the lease first, so that a cell that can't use it does not keep others waiting.
     fn release(&mut self, epoch: Epoch, why: String, refused: bool) -> Action {
         self.phase = Phase::Releasing(why, refused);
         Action::Release(epoch)
@@ -254,7 +262,7 @@ impl Takeover {
             return Action::Describe;
         }
         if !look.replication.link_up {
-            // Whoever holds the epoch while its server has no data to serve keeps every other cell waiting.
+            // A cell that held the epoch without data to serve would keep every other cell waiting.
             return self.wait(
                 LOOK_EVERY,
                 format!("the server waits for its replay {}", self.replay),
@@ -296,7 +304,7 @@ impl Takeover {
         Action::Acquire
     }
 
-    /// A server that is not a replica of our replay is resumed, demoted, or refused as foreign.
+    /// Resumes, demotes or refuses a server that is not a replica of this cell's replay.
     fn described(&mut self, look: Box<Look>, past: Past) -> Action {
         if self.follows_replay(&look) {
             return self.check_replay(&look, &past);
@@ -307,19 +315,19 @@ impl Takeover {
         self.demote(&look, &past)
     }
 
-    /// Whether the server is a live master that can be gone on with.
+    /// Whether the server is a live master that can be resumed.
     fn resumes(&self, look: &Look, past: &Past) -> bool {
         look.is_master() && look.resumable(past) && self.unresumable != Some(look.server.run_id)
     }
 
-    /// Makes the server a replica of our replay, if its data is of the journal's history.
+    /// Makes the server a replica of this cell's replay, if its data belongs to the journal's history.
     fn demote(&mut self, look: &Look, past: &Past) -> Action {
         if let (true, Some(why)) = (look.is_known(past), look.not_to_be_fed(past.session.as_ref())) {
             return self.refuse(why);
         }
-        // Its replicas neither: they may hold what it had when it is gone.
+        // Don't demote an adopted server's replicas either. They may hold its data if it is gone.
         if past.is_unserved() && !planted::on("h22_demotes_what_is_being_adopted") {
-            // An adoption that is gone on with may have the journal reach back to its backlog again.
+            // A resumed adoption may bring the journal within reach of the server's backlog again.
             self.unresumable = None;
             return self.refuse(unserved(look));
         }
@@ -336,13 +344,13 @@ impl Takeover {
             lineage: grant.lineage.clone(),
             tail: grant.position.tail,
         };
-        // What was described before the grant may be of an epoch that another cell has followed since.
+        // The description from before the grant may be stale, if another cell has held an epoch since.
         let past = if planted::on("resume_stale_record") {
             seen.unwrap_or(own)
         } else {
             own
         };
-        // An epoch of its own that came to nothing does not make the one before it its own.
+        // The flag stays set: an unused epoch of this process does not make the epoch before it its own.
         self.foreign_past |= self.last_epoch.map(Epoch::next) != Some(grant.epoch);
         self.last_epoch = Some(grant.epoch);
         self.phase = Phase::Beginning(Path { grant, past });
@@ -352,7 +360,7 @@ impl Takeover {
     fn begun(&mut self, path: Path, look: Box<Look>, t: Moment) -> Action {
         let resumable = self.resumes(&look, &path.past);
         if path.past.is_unserved() && !resumable {
-            // The server that it is of goes on, and what it writes is not all here.
+            // The adopted server is still running, and this one does not have all its writes.
             return self.release(path.grant.epoch, unserved(&look), true);
         }
         if !look.is_master() {
@@ -382,10 +390,10 @@ impl Takeover {
         self.release(path.grant.epoch, why, true)
     }
 
-    /// The replica was looked at: is it what the journal holds, to the byte (H16)?
+    /// Checks whether the replica holds exactly the journal's bytes (H16).
     fn fed(&mut self, path: Path, run_id: RunId, progress: Progress, look: Box<Look>, t: Moment) -> Action {
         if look.foreign_stream(&path.past).is_some() {
-            // Or this epoch is fenced, and the server has the next one's bytes. The next description tells.
+            // Or this epoch is fenced, and the server has the next one's bytes. The next description shows which.
             self.unfed = Some(Unfed::Foreign);
             let why = format!("the server holds bytes that the journal lacked at the grant: it is {look}");
             return self.release(path.grant.epoch, why, false);
@@ -485,7 +493,7 @@ impl Takeover {
         Action::Capture(attach)
     }
 
-    /// The server's last bytes are not the journal's. It is not touched any more until it is started anew.
+    /// Refuses a server whose last bytes differ from the journal's. It is left alone until it is restarted.
     fn differs(&mut self, epoch: Epoch, run_id: RunId, why: &str) -> Action {
         let why = format!(
             "the server's last bytes are not the journal's, so its data can't be trusted: {why}; stop it, move its \
@@ -509,13 +517,13 @@ impl Takeover {
         self.name(path, run_id, replid, t)
     }
 
-    /// Serves once the lineage names what the server writes under.
+    /// Serves once the lineage has the server's replid.
     fn name(&mut self, path: Path, run_id: RunId, replid: ReplId, t: Moment) -> Action {
         if planted::on("serve_before_lineage") {
             return self.serve(path, run_id, replid);
         }
         if replid == path.past.lineage.last().replid {
-            // Whoever recorded it may have died before its clock had reached the last one's.
+            // The proxy that recorded it may have died before its clock had reached the previous writer's.
             return self.named(path, run_id, replid, t);
         }
         self.record_lineage(path, run_id, replid)
@@ -531,8 +539,8 @@ impl Takeover {
         Action::RecordLineage(step)
     }
 
-    /// The replid is in the lineage. Keys expire by the master's clock: a new cell whose clock is behind would
-    /// show what the last one has already shown as gone (H10).
+    /// Waits for the wall clock, once the replid is in the lineage. Keys expire by the master's clock, so a new cell with a slow clock
+    /// would show keys that the previous one showed as expired (H10).
     fn named(&mut self, path: Path, run_id: RunId, replid: ReplId, t: Moment) -> Action {
         let lease_ms = u64::try_from(path.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
         let passed_at = path.grant.previous_wall.ms().saturating_add(lease_ms);
@@ -567,7 +575,7 @@ impl Takeover {
             self.failures = 0;
         }
         if matches!(reason, EndReason::CaptureLost(_) | EndReason::BadStream(_)) {
-            // Its stream can't be had from the tail on, or not be journalled: it has to be fed again.
+            // The stream can't be read from the tail on, or can't be journalled. The server has to be fed again.
             self.unresumable = Some(run_id);
         }
         match reason {

@@ -7,7 +7,7 @@ use redoubt_resp::request::RequestHead;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A session, as far as an outbox asks.
+/// A stand-in for the session that an outbox queries.
 #[derive(Default)]
 pub(crate) struct Early {
     pub(crate) is_busy: bool,
@@ -109,11 +109,11 @@ fn an_idle_client_keeps_only_a_small_buffer() {
 enum Event {
     /// The server executes a command of this client.
     Reply(usize, Reply),
-    /// Like a shared connection if true, or else like the fence task.
+    /// Seals like a shared connection if true, and otherwise like the barrier task.
     Seal(bool),
-    /// The oldest fence is answered, and whether anybody caches.
+    /// The oldest barrier is answered. The flag says whether any client caches.
     Fence(bool),
-    /// The oldest fence is refused or lost.
+    /// The oldest barrier is refused or lost.
     NoFence,
     Commit(u64),
     Index(u64),
@@ -169,7 +169,7 @@ struct Model {
     is_busy: bool,
     /// Each reply, and the server's offset after its command.
     replies: Vec<(Reply, u64)>,
-    /// For each reply, the first answered fence that was sent after it: offset, time, and the newest round of caching clients.
+    /// For each reply, the first answered barrier that was sent after it: offset, time, and the newest round of caching clients.
     fences: Vec<(u64, u64, Round)>,
 }
 
@@ -196,7 +196,7 @@ impl Model {
             || (reply == Reply::Refusal && self.is_busy)
     }
 
-    /// What the rule is for.
+    /// The property that the rule must guarantee.
     fn shows_only_committed_data(&self, n: usize) -> bool {
         match self.replies[n] {
             (Reply::Refusal | Reply::Invalidation(Invalidates::Surely), _) => true,
@@ -217,7 +217,7 @@ proptest! {
         let mut clients: [(Outbox, VecDeque<usize>); CLIENTS] = Default::default();
         let caches = Arc::<Caches>::default();
         let (_cache, mut rounds) = (caches.join(), VecDeque::new());
-        // Unanswered fences: the batch, the number of replies before the fence, and its offset.
+        // Unanswered barriers: the batch, the number of replies before the barrier, and its offset.
         let mut sent = VecDeque::<(BatchId, usize, u64)>::new();
         for event in events {
             let offset = model.stream.len() as u64;

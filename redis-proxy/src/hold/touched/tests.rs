@@ -116,7 +116,7 @@ fn catches_unclear_effects_that_touch_nothing() {
 
 const NAMES: &[&str] = &["a", "b", "c", "d", "some longer key", ""];
 
-/// Commands of a group: what it names, and whether it is clear.
+/// Generates the commands of a transaction, and whether all their keys are known.
 fn some_group() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
     let name = || prop::sample::select(NAMES);
     let command = prop_oneof![
@@ -138,7 +138,7 @@ fn some_group() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
 }
 
 proptest! {
-    /// Against a list of all that was ever touched: exactly what is beyond what is committed is dirty.
+    /// Compares the index with a full list of touched keys. Exactly those with an uncommitted effect are dirty.
     #[test]
     fn h21_what_is_called_clean_is_clean(
         groups in prop::collection::vec(some_group(), 1..30),

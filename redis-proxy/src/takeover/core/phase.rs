@@ -1,15 +1,15 @@
-//! Which step of the way is out, and what is carried from step to step.
+//! The takeover's pending step, and the state that passes from step to step.
 
 use crate::takeover::look::{Look, Past, Promotion};
 use crate::takeover::words::Attach;
 use redoubt_client::Grant;
 use redoubt_types::{BootTime, Offset, ReplId, RunId};
 
-/// An epoch that is held, on its way to serving.
+/// An epoch that is held and does not serve yet.
 #[derive(Clone, Debug)]
 pub(super) struct Path {
     pub(super) grant: Grant,
-    /// What resuming is decided by: the grant's own answer.
+    /// The journal's state from the grant's response. It decides whether to resume.
     pub(super) past: Past,
 }
 
@@ -32,14 +32,14 @@ impl Path {
     }
 }
 
-/// How far the server had been fed when it was last seen to move, and when that was.
+/// The server's position when it was last seen to advance, and the time of that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) at: Option<(bool, Offset, ReplId)>,
     pub(super) since: BootTime,
 }
 
-/// Which step is out.
+/// The pending step.
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
     Idle,
@@ -52,7 +52,7 @@ pub(super) enum Phase {
     Feeding(Path, RunId, Progress),
     RecordingSession(Path, Box<Look>),
     Promoting(Path, Promotion),
-    /// With what the server is, and whether it is a live master that is resumed.
+    /// Holds the server's state, and whether it is a live master that is resumed.
     Capturing(Path, Box<Look>, bool),
     RecordingLineage(Path, RunId, ReplId),
     AwaitingWall(Path, RunId, ReplId),
@@ -61,7 +61,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// Whether an epoch is held that is on its way to serving, or serves.
+    /// Whether the cell holds an epoch that serves or is about to.
     pub(super) fn holds_epoch(&self) -> bool {
         let without = matches!(
             self,

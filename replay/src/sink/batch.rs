@@ -1,8 +1,7 @@
-//! One transaction for the target, and what its answers mean.
+//! Builds one batch for the target, and interprets the replies to it.
 //!
-//! Decides how groups become the commands between MULTI and EXEC, the position among them, and what may be concluded from what
-//! the server said. Promises that a group is in one transaction as a whole, and that every transaction ends by writing the
-//! position behind its last group, in database 0, where each begins. Pure.
+//! A batch is the commands between one MULTI and EXEC on the target. It holds whole transactions of the stream and never splits one. Every
+//! batch begins in database 0, and ends by writing the position after its last transaction to database 0. This module is pure.
 
 use super::position::Place;
 use super::translate::{Effect, POSITION_DB};
@@ -12,12 +11,12 @@ use redoubt_resp::stream::encode_command;
 use redoubt_types::{Db, Offset, WallTime};
 use std::collections::BTreeSet;
 
-/// Commands of one transaction at most, if it has more than one group: a millisecond or two of a server's time.
+/// The most commands in a batch of several transactions. They take a millisecond or two on a server.
 pub(super) const BATCH_COMMANDS_MAX: usize = 1000;
-/// Bytes of one transaction at most, if it has more than one group.
+/// The most bytes in a batch of several transactions.
 pub(super) const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Errors that pass by themselves, or with another server behind the address. Nothing is known to be applied by what begins so. A server
-/// whose disk is full, or whose replicas are too few, takes writes from its master all the same, and from nobody else.
+/// The codes of temporary errors, which end by themselves or when another server takes over the address. A batch that is refused with one
+/// of them has not been applied. A server with a full disk or too few replicas accepts writes from its master, but not from clients.
 const PASSING: [&str; 8] = [
     "LOADING",
     "BUSY",
@@ -29,15 +28,15 @@ const PASSING: [&str; 8] = [
     "NOREPLICAS",
 ];
 
-/// A transaction being put together.
+/// A batch that is being built.
 #[derive(Debug)]
 pub(super) struct Batch {
     bytes: BytesMut,
-    /// Per command: its name, and the end of its group.
+    /// For each command, its name and the end of its transaction.
     queued: Vec<(String, Offset)>,
-    /// Selected on the connection behind the last command.
+    /// The database that is selected after the last command.
     db: Db,
-    /// All that are selected in it.
+    /// All databases that the batch selects.
     selected: BTreeSet<Db>,
     end: Place,
     captured: WallTime,
@@ -45,7 +44,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Nothing, at `place`.
+    /// Creates an empty batch at `place`.
     pub(super) fn new(place: Place) -> Self {
         Batch {
             bytes: BytesMut::new(),
@@ -58,33 +57,33 @@ impl Batch {
         }
     }
 
-    /// Whether there is no group in it.
+    /// Whether the batch has no transaction.
     pub(super) fn is_empty(&self) -> bool {
         self.groups == 0
     }
 
-    /// Commands so far.
+    /// Returns the number of commands so far.
     pub(super) fn commands(&self) -> usize {
         self.queued.len()
     }
 
-    /// The databases that it selects. One that the server lacks would not stop the transaction, and what follows would be
-    /// executed in another one.
+    /// Returns the databases that the batch selects. A failed SELECT would not abort the batch, so the following commands would run in the
+    /// wrong database.
     pub(super) fn selected(&self) -> &BTreeSet<Db> {
         &self.selected
     }
 
-    /// Where its last group ends.
+    /// Returns the end of its last transaction.
     pub(super) fn end(&self) -> &Place {
         &self.end
     }
 
-    /// When its last group was captured.
+    /// Returns the capture time of its last transaction.
     pub(super) fn captured(&self) -> WallTime {
         self.captured
     }
 
-    /// Whether a group of `effects` may be in it, where there may be `commands_max` commands.
+    /// Whether a transaction of `effects` fits, given a limit of `commands_max` commands.
     pub(super) fn has_room_for(&self, effects: &[Effect], commands_max: usize) -> bool {
         let bytes: usize = effects.iter().map(|e| e.bytes.len()).sum();
         self.is_empty()
@@ -92,7 +91,7 @@ impl Batch {
                 && self.bytes.len() + bytes <= BATCH_BYTES_MAX)
     }
 
-    /// Adds a group that ends at `end`.
+    /// Adds a transaction that ends at `end`.
     pub(super) fn push(&mut self, effects: &[Effect], end: &Place, captured: WallTime) {
         for effect in effects {
             self.select(effect.db, end.offset);
@@ -104,7 +103,7 @@ impl Batch {
         self.groups += 1;
     }
 
-    /// Ends it with the position: `value` under `key`.
+    /// Ends the batch with the command that sets the position `key` to `value`.
     pub(super) fn finish(&mut self, key: &str, value: &str) {
         let at = self.end.offset;
         self.select(POSITION_DB, at);
@@ -112,7 +111,7 @@ impl Batch {
         self.queued.push(("the position's SET".to_owned(), at));
     }
 
-    /// Ends it without the position: a planted bug.
+    /// Ends the batch without the position. Only a planted bug does this.
     pub(super) fn finish_without_position(&mut self) {
         self.select(POSITION_DB, self.end.offset);
     }
@@ -126,22 +125,22 @@ impl Batch {
         }
     }
 
-    /// What stands between MULTI and EXEC.
+    /// Returns the encoded commands between MULTI and EXEC.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// What became of a transaction.
+/// The outcome of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// All of it was applied.
+    /// The whole batch was applied.
     Applied,
-    /// Nothing of it: somebody else had written the position.
+    /// Another client has written the position. Nothing is applied after that write.
     Moved,
-    /// Nothing of it, for a reason that passes.
+    /// Nothing was applied, for a temporary reason.
     Later(String),
-    /// Not what it should have been.
+    /// A command failed.
     Failed(Failure),
 }
 
@@ -151,11 +150,11 @@ pub(super) enum Outcome {
 pub struct Failure {
     /// The command's name.
     pub command: String,
-    /// The end of its group.
+    /// The end of its transaction in the stream.
     pub offset: Offset,
-    /// What the server said.
+    /// The server's error reply.
     pub error: String,
-    /// Whether the rest of its transaction was applied.
+    /// Whether the rest of its batch was applied.
     pub applied: bool,
 }
 
@@ -167,7 +166,7 @@ fn what_is_left(applied: bool) -> &'static str {
     if applied { APPLIED } else { NOT_APPLIED }
 }
 
-/// Judges the answers to a batch: one to each of its commands as it was queued, and that to EXEC.
+/// Interprets the replies to a batch: one for each queued command, and the reply to EXEC.
 pub(super) fn judge(batch: &Batch, queued: &[Value], exec: &Value) -> Outcome {
     let failed = |n: usize, error: &str, applied| {
         let unknown = ("EXEC".to_owned(), batch.end.offset);
@@ -200,12 +199,12 @@ pub(super) fn judge(batch: &Batch, queued: &[Value], exec: &Value) -> Outcome {
                 failed(n, error, false)
             }
         }
-        // What came is not known, so neither is what happened: the most careful answer.
+        // The reply is unexpected, so the outcome is unknown. Assume the worst case.
         other => failed(usize::MAX, &format!("its answer is {}", kind(other)), true),
     }
 }
 
-/// Whether an error is one that passes. EXECABORT tells its reason behind itself.
+/// Whether an error is temporary. For EXECABORT, it looks at the reason that follows.
 pub(super) fn passes(error: &str) -> bool {
     let reason = error.rsplit("because of: ").next().unwrap_or(error);
     let code = reason
@@ -338,7 +337,7 @@ mod tests {
                 Outcome::Failed(failure)
             );
         }
-        // An answer to something else.
+        // A reply that belongs to another request.
         let short = Value::Array(vec![text("OK"); 5]);
         assert!(matches!(judge(&batch, &ok, &short), Outcome::Failed(f) if f.applied));
         assert!(matches!(judge(&batch, &ok, &text("OK")), Outcome::Failed(f) if f.applied));

@@ -1,22 +1,22 @@
-//! A hash whose fields expire, as a `RESTORE` of the stream has it: one serialized value with the fields' times inside.
+//! Handles a `RESTORE` in the stream whose value is a hash with expiring fields.
 //!
-//! Those times have to be deferred like all others (`expiry`), so the hash is given field by field, as one of a base is. To have it read by the same
-//! code, it is put into an RDB of its own. Pure.
+//! The fields' expiry times are inside the serialized value, and must be deferred like all others (`expiry`). So the hash is sent field by
+//! field, like a hash in a base. To reuse the code for bases, this module wraps the value in an RDB. It is pure.
 
 use super::expiry::HASHES_WITH_TIMES;
 use redoubt_types::Db;
 
-/// Bytes behind a serialized value: the format's version and a checksum.
+/// The size of a serialized value's footer: the format's version and a checksum.
 const FOOTER_BYTES: usize = 10;
-/// From this version of the format on, it is Valkey's own.
+/// The first of the format versions that only Valkey writes.
 const VALKEY_FROM: u16 = 80;
 
-/// See the module's head.
+/// A hash with expiring fields, as the arguments of a `RESTORE` give it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RestoredHash<'a> {
     pub(super) db: Db,
     pub(super) key: &'a [u8],
-    /// When the key expires, milliseconds since 1970; 0: never.
+    /// When the key expires, in milliseconds since 1970. 0 means never.
     expires_at_ms: i64,
     /// Its type and value, without the footer.
     value: &'a [u8],
@@ -24,7 +24,7 @@ pub(super) struct RestoredHash<'a> {
 }
 
 impl<'a> RestoredHash<'a> {
-    /// The hash that `args` restores in `db`; `None` when they do something else, or tell a time relative to now.
+    /// Returns the hash that `args` restores in `db`. Returns `None` for any other command or value, and for a relative expiry time.
     pub(super) fn of(args: &[&'a [u8]], db: Db) -> Option<Self> {
         let [name, key, time, dump, options @ ..] = args else {
             return None;
@@ -48,7 +48,7 @@ impl<'a> RestoredHash<'a> {
         })
     }
 
-    /// An RDB that holds it and nothing else.
+    /// Returns an RDB that holds only this hash.
     pub(super) fn rdb(&self) -> Vec<u8> {
         let magic = if self.version < VALKEY_FROM {
             format!("REDIS{:04}", self.version)
@@ -64,17 +64,17 @@ impl<'a> RestoredHash<'a> {
         }
         let (kind, value) = self.value.split_at(1);
         rdb.extend(kind);
-        // No command of the stream has an argument that long (512 MB).
+        // The length always fits, because arguments in the stream are limited to 512 MB.
         put_len(u32::try_from(self.key.len()).unwrap_or(u32::MAX), &mut rdb);
         rdb.extend(self.key);
         rdb.extend(value);
-        // The end, and no checksum.
+        // The end marker, and a zero checksum, which means none.
         rdb.extend([0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
         rdb
     }
 }
 
-/// A length in the form that has room for any.
+/// Writes a length in the 32-bit form, which fits any value.
 fn put_len(len: u32, out: &mut Vec<u8>) {
     out.push(0x80);
     out.extend(len.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Where the target is and as whom it is spoken to, from a URL. A password is never shown.
+//! Parses the target's address and credentials from a URL. The password is never displayed.
 
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
@@ -9,7 +9,7 @@ use std::io;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The port of a URL that names none.
+/// The default port.
 const PORT: u16 = 6379;
 
 /// A target: `redis://[[user]:password@]host[:port][/0]`, the same with `rediss://`, or `unix://[[user]:password@]/path/to/socket`.
@@ -22,22 +22,22 @@ pub struct Endpoint {
     password: Option<String>,
 }
 
-/// Why a text names no target.
+/// Why a text is not a valid target URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointError {
-    /// Another scheme, or none.
+    /// The scheme is unknown or missing.
     #[error("it must begin with redis://, rediss:// or unix://")]
     Scheme,
     /// No host.
     #[error("it names no host")]
     NoHost,
-    /// The port is no number.
+    /// The port is not a number from 1 to 65535.
     #[error("its port is no number from 1 to 65535")]
     Port,
     /// A database other than 0.
     #[error("it may name no database but 0: the stream names the databases, and the position is kept in 0")]
     Database,
-    /// A % that is not followed by two hexadecimal digits, or what they give is no UTF-8.
+    /// A % is not followed by two hexadecimal digits, or the decoded text is not UTF-8.
     #[error("its user or password has a % that is not followed by two hexadecimal digits")]
     Escape,
 }
@@ -52,7 +52,7 @@ impl FromStr for Endpoint {
         }
         let is_unix = scheme == "unix";
         let (login, place) = match rest.rsplit_once('@') {
-            // A path may have any character, and begins with a slash.
+            // A path begins with a slash and may contain any character, including @.
             Some((login, place)) if !(is_unix && rest.starts_with('/')) => (Some(login), place),
             _ => (None, rest),
         };
@@ -77,7 +77,7 @@ impl FromStr for Endpoint {
         if !matches!(db, "" | "0") {
             return Err(EndpointError::Database);
         }
-        // The colons of an IPv6 address stand in brackets.
+        // The colons of an IPv6 address are inside brackets.
         let (host, port) = match host.rsplit_once(':') {
             Some((host, port)) if !port.contains(']') => {
                 (host, port.parse().map_err(|_| EndpointError::Port)?)
@@ -113,7 +113,7 @@ fn unescaped(text: &str) -> Result<String, EndpointError> {
 }
 
 impl Endpoint {
-    /// `host:port` or `unix:PATH`.
+    /// Returns `host:port` or `unix:PATH`.
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -123,13 +123,13 @@ impl Endpoint {
         self.password.is_some()
     }
 
-    /// The same with another password, for those who don't want it in a URL.
+    /// Replaces the password, for users who keep it out of the URL.
     pub fn with_password(mut self, password: String) -> Self {
         self.password = Some(password).filter(|p| !p.is_empty());
         self
     }
 
-    /// The AUTH that a connection begins with, if any.
+    /// Returns the AUTH command that a connection begins with, if any.
     pub(super) fn auth(&self) -> Option<Vec<&[u8]>> {
         let password = self.password.as_ref()?.as_bytes();
         Some(match &self.user {
@@ -138,18 +138,18 @@ impl Endpoint {
         })
     }
 
-    /// The network that leads there; `tls` is whom to believe, and what to show.
+    /// Returns the network that reaches the target. `tls` has the trusted CA and the client certificate.
     ///
     /// # Errors
-    /// When TLS is wanted and `tls` is missing, or makes no sense.
+    /// When the URL requires TLS, and `tls` is missing or invalid.
     pub fn net(&self, env: &Env, tls: Option<ClientFiles>) -> io::Result<Arc<dyn Net>> {
         self.reloadable_net(env, tls, &Reloads::default())
     }
 
-    /// As [`Endpoint::net`], and registers the certificates in `reloads`.
+    /// Like [`Endpoint::net`], and also registers the certificates in `reloads`.
     ///
     /// # Errors
-    /// As [`Endpoint::net`].
+    /// The same as for [`Endpoint::net`].
     pub fn reloadable_net(
         &self,
         env: &Env,

@@ -1,73 +1,73 @@
-//! When keys and fields end on the target: never by its own clock (H20).
+//! Defers expiry times, so that the target never expires a key or field by its own clock (H20).
 //!
-//! A plain server drops a key at its time by itself, and an effect that comes later finds nothing: `SET cnt 5 PXAT T`,
-//! `INCR cnt`, `PERSIST cnt` give 6 on a master that did all three before T, and 1 on a server that is given the last two
-//! after T. A millisecond of lag is enough, so this does not end when replay reaches the tail: while effects follow, a
-//! target must not expire anything by itself.
+//! A plain server drops a key at its expiry time, and a later effect then finds no key. Take `SET cnt 5 PXAT T`, `INCR cnt`, `PERSIST cnt`.
+//! A master that runs all three before T has 6. A server that gets the last two after T has 1. A millisecond of lag is enough, so the
+//! problem remains after the replay has reached the tail. While more effects can follow, the target must not expire anything by itself.
 //!
-//! So every absolute time T of an effect is written as T + [`DEFER_MS`]. Why the target then holds, after each group, what a
-//! replica holds after the same group, but for that shift:
+//! So every absolute time T in an effect is written as T + [`DEFER_MS`]. Apart from this shift, the target then holds the same data as a
+//! replica after each transaction:
 //!
-//! - Nothing ends by itself: T + `DEFER_MS` lies a thousand years ahead. Nor does anything on a stock replica, which waits for
-//!   its master's word.
-//! - What ends on the master ends here by that word: a master's stream says DEL or UNLINK for every key that expired (before
-//!   anything touches the name again), and HDEL for every field. It stands in the stream where the master dropped it.
-//! - Times are only ever compared with each other (GT, LT) or asked for being there (NX, XX, KEEPTTL, PERSIST), and carried along
-//!   (RENAME, COPY, MOVE, SWAPDB): the same shift for all of them changes none of that.
-//! - No effect tells a time relative to now: servers from 7.0 on make those absolute before they replicate them. One that does
-//!   is refused, not guessed at.
+//! - Nothing expires by itself, because T + `DEFER_MS` is a thousand years away. A stock replica does not expire anything either; it waits
+//!   for its master.
+//! - A key or field that expires on the master is deleted here by the stream. The master sends DEL or UNLINK for every expired key, before
+//!   any other command touches that name, and HDEL for every expired field. The deletion is at the point in the stream where the master
+//!   dropped the key or field.
+//! - Commands only compare times with each other (GT, LT), test whether one exists (NX, XX, KEEPTTL, PERSIST), or carry them along (RENAME,
+//!   COPY, MOVE, SWAPDB). An equal shift of all times changes none of these results.
+//! - No effect has a relative time, because servers from 7.0 on make times absolute before they replicate them. An effect with a relative
+//!   time is refused.
 //!
-//! [`restored`] is the way back, once no effect follows any more. Pure.
+//! [`restored`] undoes the shift once no more effects follow. This module is pure.
 
 use redoubt_env::planted;
 use std::borrow::Cow;
 
-/// What is added to every time, milliseconds: some 1,100 years, and whole seconds. Hash fields decide: Redis takes no time of
-/// theirs past 2^46 ms (the year 4199), so that it must be less than half of that; and it must be more than any time that
-/// anybody means, so that a shifted one is known for what it is.
+/// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. Redis accepts no hash field time past 2^46 ms (the
+/// year 4199), so the shift must be less than half of that. It must also exceed any real expiry time, so that a shifted time can be
+/// recognized.
 pub(super) const DEFER_MS: i64 = 35_000_000_000_000;
-/// The latest time that a hash field may have, milliseconds (tried on Redis 7.4 and 8.2).
+/// The latest expiry time of a hash field, in milliseconds (tested on Redis 7.4 and 8.2).
 const FIELD_MS_MAX: i64 = (1 << 46) - 1;
 
 /// Why an effect's time can't be deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExpiryError {
-    /// It depends on when it is applied.
+    /// The time is relative, so it depends on when the effect is applied.
     #[error("it tells a time relative to now, which no server from 7.0 on replicates")]
     Relative,
-    /// Its arguments make no sense.
+    /// The arguments are malformed.
     #[error("its time can't be read")]
     Unreadable,
-    /// The fields' times are inside of a serialized value, which is taken apart elsewhere if it can be (`dumped`).
+    /// The fields' times are inside a serialized value that `dumped` could not split up.
     #[error("it restores a hash whose fields expire, and that can't be read")]
     InsideOfADump,
 }
 
-/// Whose time it is.
+/// Whether an expiry time belongs to a key or to a hash field.
 #[derive(Clone, Copy)]
 enum Of {
     Key,
     Field,
 }
 
-/// Milliseconds of one unit of an absolute time; its option's name.
+/// The options with an absolute time: each name, with its unit in milliseconds.
 const ABSOLUTE: [(&str, i64); 2] = [("PXAT", 1), ("EXAT", 1000)];
 const RELATIVE: [&str; 2] = ["PX", "EX"];
-/// Options with a value of the caller's, which is not to be taken for an option.
+/// The options that take a user's value, which must not be mistaken for an option.
 const WITH_VALUE: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
-/// How the dumps of hashes begin of which fields expire: Redis 7.4 and later, and Valkey 9, whose only kind is the first.
+/// The type bytes that begin the dump of a hash with expiring fields. Redis 7.4 and later use them, and Valkey 9 uses only the first.
 pub(super) const HASHES_WITH_TIMES: std::ops::RangeInclusive<u8> = 22..=25;
 
-/// The command `args` with its times deferred; `None` when it has none.
+/// Returns the command `args` with its expiry times deferred, or `None` if it has none.
 ///
 /// # Errors
-/// [`ExpiryError`]: the command can't be applied without the target's clock having a say.
+/// When a time is relative, unreadable or inside a dump. The command's effect would then depend on the target's clock.
 pub(super) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
     if planted::on("h20_expiries_are_not_deferred") {
         return Ok(None);
     }
     let name = args.first().copied().unwrap_or_default();
-    // The longest name of them has 14 bytes.
+    // The longest of these command names has 14 bytes.
     let mut upper = [0; 14];
     let Some(upper) = upper.get_mut(..name.len()) else {
         return Ok(None);
@@ -92,7 +92,7 @@ pub(super) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>
     }
 }
 
-/// The true time of one that the target has, if it was deferred.
+/// Returns the real expiry time for a time on the target, or `None` if that time was not deferred.
 pub(super) fn restored(ms: i64) -> Option<i64> {
     ms.checked_sub(DEFER_MS).filter(|ms| *ms >= 0)
 }
@@ -104,15 +104,15 @@ fn replaced<'a>(args: &[&'a [u8]], at: usize, unit: i64, of: Of) -> Result<Vec<C
         Of::Key => i64::MAX,
         Of::Field => FIELD_MS_MAX,
     };
-    // Later than that is never, before and after.
+    // Cap the time. A time near the maximum means "never", with or without the shift.
     let later = time.saturating_add(DEFER_MS / unit).min(max / unit);
     let mut changed: Vec<Cow<'a, [u8]>> = args.iter().map(|a| Cow::Borrowed(*a)).collect();
     changed[at] = Cow::Owned(later.to_string().into_bytes());
     Ok(changed)
 }
 
-/// Looks for an option with a time among `args` from `at` on: before `FIELDS`, each of which has so many arguments, or, as newer
-/// servers have it too, behind them.
+/// Defers the time option among `args` from index `at` on. The option may come before `FIELDS` or, on newer servers, after the fields. Each
+/// field has `args_per_field` arguments.
 fn option<'a>(
     args: &[&'a [u8]],
     mut at: usize,
@@ -143,7 +143,7 @@ fn option<'a>(
     Ok(None)
 }
 
-/// Where the options of `MSETEX numkeys key value …` begin.
+/// Returns the index at which the options of `MSETEX numkeys key value …` begin.
 fn behind_pairs(args: &[&[u8]]) -> Result<usize, ExpiryError> {
     let keys = args
         .get(1)
@@ -151,7 +151,7 @@ fn behind_pairs(args: &[&[u8]]) -> Result<usize, ExpiryError> {
     keys.map(|n| 2 + 2 * n as usize).ok_or(ExpiryError::Unreadable)
 }
 
-/// `RESTORE key ttl dump [options]`: a ttl of 0 is none.
+/// Defers the time of `RESTORE key ttl dump [options]`. A ttl of 0 means no expiry.
 fn restore<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
     let dump = args.get(3).ok_or(ExpiryError::Unreadable)?;
     let absolute = args[4..].iter().any(|a| a.eq_ignore_ascii_case(b"ABSTTL"));

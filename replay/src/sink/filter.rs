@@ -1,21 +1,21 @@
-//! What of the stream is left out.
+//! Decides which parts of the stream the target does not get.
 //!
-//! Decides by database, by command, and by how keys begin (`keys` says which of a command's arguments are keys, `narrow` what is left
-//! of a command then). What is left out belongs to the position (see [`Filter`]'s text): a target that was fed with another filter lacks what nobody has any more.
-//! Pure.
+//! It filters by database, command and key prefix. `keys` finds a command's keys, and `narrow` reduces a command to the included keys. The
+//! position records the text of the [`Filter`], because a target that was fed with another filter lacks writes that can't be recovered.
+//! This module is pure.
 
 use redoubt_types::Db;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What is left out.
+/// The rules that exclude parts of the stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// The only databases whose effects are applied; all when there is none.
+    /// The included databases. An empty set includes all.
     pub dbs: BTreeSet<Db>,
-    /// Names of commands that are left out, in lower case.
+    /// The names of the excluded commands, in lower case.
     pub commands: BTreeSet<Vec<u8>>,
-    /// What the names begin with of the only keys that are applied; all when there is none.
+    /// The prefixes of the included keys. An empty set includes all.
     pub prefixes: BTreeSet<Vec<u8>>,
     /// Whether PUBLISH and SPUBLISH are applied.
     pub publish: bool,
@@ -27,12 +27,12 @@ impl Filter {
         self.dbs.is_empty() || self.dbs.contains(&db)
     }
 
-    /// Whether keys of this name are applied.
+    /// Whether the key of this name is included.
     pub(super) fn has_key(&self, name: &[u8]) -> bool {
         self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
-    /// Whether commands of this name are left out.
+    /// Whether the command of this name is excluded.
     pub(super) fn skips(&self, name: &[u8]) -> bool {
         let published = |word: &str| name.eq_ignore_ascii_case(word.as_bytes());
         if !self.publish && (published("PUBLISH") || published("SPUBLISH")) {
@@ -42,7 +42,7 @@ impl Filter {
     }
 }
 
-/// What decides which data a target has, without spaces; messages are no data.
+/// Formats the rules that decide the target's data, without spaces. It omits `publish`, because messages are not data.
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.dbs.is_empty() && self.commands.is_empty() && self.prefixes.is_empty() {
@@ -61,7 +61,7 @@ impl fmt::Display for Filter {
     }
 }
 
-/// A name without spaces and commas, and another one for each name.
+/// Escapes a name so that it has no spaces or commas. Different names stay different.
 fn word(name: &[u8]) -> String {
     let plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'%');
     let mut word = String::with_capacity(name.len());

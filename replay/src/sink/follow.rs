@@ -1,4 +1,4 @@
-//! Follows the journal into a target, over one connection after the other.
+//! Applies the journal to a target continuously, and reconnects when a connection breaks.
 
 use super::batch::{BATCH_COMMANDS_MAX, Batch};
 use super::groups::Groups;
@@ -20,19 +20,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two attempts to reach the target.
+/// The pause between two attempts to reach the target.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How often the connection may break at one and the same transaction: some servers do that to what they don't take
-/// (`client-query-buffer-limit`), and would for ever.
+/// How often the connection may break at the same batch. Some servers close the connection on a request that they reject
+/// (`client-query-buffer-limit`), and would do so for ever.
 const BROKEN_MAX: u32 = 20;
 
-/// Why a connection to the target is over.
+/// Why a connection to the target ended.
 pub(super) enum Over {
-    /// Something that passes; the text is for people.
+    /// A temporary failure, with a human-readable reason.
     Again(String),
-    /// Something that does not.
+    /// A permanent failure.
     Final(SinkError),
-    /// The tail is reached, and that was all.
+    /// The target has reached the tail, and no more was requested.
     Done(Offset),
 }
 
@@ -42,7 +42,7 @@ impl From<SinkError> for Over {
     }
 }
 
-/// The journal's side: where it is read, and what of it is not applied yet.
+/// The journal's tail, and the transactions read from it that are not applied yet.
 struct Source {
     tail: Tailer,
     groups: Groups,
@@ -55,26 +55,26 @@ pub(super) struct Follower {
     pub(super) net: Arc<dyn Net>,
     pub(super) client: Client,
     pub(super) config: SinkConfig,
-    /// What is written, but for the place.
+    /// The position that this process writes. Each batch updates its place and stage.
     pub(super) own: Position,
     pub(super) translator: Translator,
     pub(super) pace: Pace,
     pub(super) progress: Progress,
-    /// This process may have written the position.
+    /// Whether this process may have written the position.
     pub(super) wrote: bool,
-    /// As it was found last.
+    /// The position last read from the target.
     pub(super) found: Option<Position>,
     /// Databases that the target is known to have.
     pub(super) selectable: BTreeSet<Db>,
-    /// Where a transaction was begun whose outcome is not known, and how often in a row.
+    /// The start of a batch whose outcome is unknown, and the number of consecutive attempts at it.
     pub(super) unknown: Option<(Standing, u32)>,
 }
 
-/// Applies the journal to the target for ever, or up to the tail if that is all that is wanted: returns where. Ends when it is
-/// dropped, at any moment. Boxed, so that it is compiled here and nowhere else.
+/// Applies the journal to the target for ever. If configured to stop at the tail, it returns the offset reached. The future may be dropped
+/// at any moment. It is boxed so that only this crate compiles it.
 ///
 /// # Errors
-/// [`SinkError`]: it does not get any better by trying again.
+/// When a failure is permanent. Temporary failures are retried.
 pub fn follow(
     config: SinkConfig,
     net: Arc<dyn Net>,
@@ -104,7 +104,7 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
             Some(serving.map_err(|e| SinkError::Metrics(e.to_string()))?)
         }
     };
-    // Neither the journal nor the target has to be there yet: both are waited for.
+    // Report readiness now. The replay waits for both the journal and the target.
     env.tell_service_manager(ServiceState::Ready);
     let journal = confirmed(&env, &client, &config.endpoints).await;
     let own = Position {
@@ -157,7 +157,7 @@ impl Follower {
                             why,
                         });
                     }
-                    // Once per reason, not once per attempt.
+                    // Log once per reason, not once per attempt.
                     if why != told {
                         tracing::warn!(target = self.config.into.address(), "trying again: {why}");
                         told = why;
@@ -182,12 +182,12 @@ impl Follower {
         })
     }
 
-    /// Applies over one connection until something ends it.
+    /// Applies batches over one connection until it ends.
     async fn connection(&mut self, told: &mut String) -> Result<std::convert::Infallible, Over> {
         let opened = Target::open(&self.env, &self.net, &self.config.into).await;
         let mut target = opened.map_err(|e| self.over(e))?;
         if !self.config.filter.prefixes.is_empty() {
-            // Each time, since it may be another server than before.
+            // Ask on each connection, because another server may have the address now.
             let commands = target.call(&[b"COMMAND"]).await.map_err(|e| self.over(e))?;
             self.translator.keys = Arc::new(Keys::of(&commands));
         }
@@ -226,7 +226,7 @@ impl Follower {
         }
     }
 
-    /// Where the target is, whose position is watched from here on.
+    /// Watches the position key, and returns how much of the journal the target holds.
     async fn standing(&mut self, target: &mut Target) -> Result<Standing, Over> {
         let state = target.state().await.map_err(|e| self.over(e))?;
         if state.evicts && self.found.is_none() {
@@ -240,7 +240,7 @@ impl Follower {
             return Err(self.unfit(Unfollowable::IsCluster));
         }
         if state.is_replica {
-            // A server that was a master before may be one again, or another at its address.
+            // The server was a master before. It, or another server at its address, may become a master again.
             return Err(if self.wrote {
                 Over::Again("it is a replica now".to_owned())
             } else {
@@ -252,7 +252,7 @@ impl Follower {
             .await
             .map_err(|e| self.over(e))?;
         let Some(stored) = stored else {
-            // Counted again behind the WATCH: who writes the position from here on is noticed.
+            // Count again after the WATCH. From here on, any write of the position is noticed.
             let state = target.state().await.map_err(|e| self.over(e))?;
             let keys: u64 = state.keys.iter().map(|(_, keys)| keys).sum();
             if keys > 0 {
@@ -267,7 +267,7 @@ impl Follower {
         let position = Position::parse(&stored)
             .ok_or_else(|| self.unfit(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
         let standing = resume(&position, &self.own).map_err(|why| self.unfit(why))?;
-        // What this process wrote may never have come to be: then it is as it was found.
+        // This process's write may never have been executed. The position is then still the one found earlier.
         let own = position.writer == self.own.writer || self.found.as_ref() == Some(&position);
         if self.wrote && !own {
             return Err(self.unfit(Unfollowable::Taken(standing.offset())));
@@ -276,7 +276,7 @@ impl Follower {
         Ok(standing)
     }
 
-    /// The next batch: as many groups as are there and fit, at least one; none only when the tail has ended.
+    /// Returns the next batch, with as many available transactions as fit. It is empty only when the tail has ended.
     async fn collect(&self, source: &mut Source, place: &Place) -> Result<Batch, Over> {
         let commands_max = self.pace.batch_max(BATCH_COMMANDS_MAX);
         let mut batch = Batch::new(place.clone());
@@ -284,7 +284,7 @@ impl Follower {
             while let Some(group) = source.groups.next() {
                 let effects = match self.translator.group(group) {
                     Ok(effects) => effects,
-                    // What is before it is applied first; then this comes again.
+                    // Apply the earlier transactions first. The next call hits this error again.
                     Err(_) if !batch.is_empty() => return Ok(batch),
                     Err(error) => return Err(SinkError::from(error).into()),
                 };
@@ -316,7 +316,7 @@ impl Follower {
                 Ok(TailEvent::Lineage(_)) => {}
                 Ok(TailEvent::End) => source.ended = true,
                 Err(_) if !batch.is_empty() => return Ok(batch),
-                // A base was made since the target was found empty.
+                // The journal was compacted after the target was found empty.
                 Err(TailError::BeforeBeginning { .. }) if place.offset == Offset::ZERO => {
                     return Err(Over::Again("the journal has a base now".to_owned()));
                 }

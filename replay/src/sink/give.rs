@@ -1,13 +1,13 @@
-//! Gives a server that is in use a dataset of the past, as one of its clients does: a running cluster through its proxy, for instance.
+//! Restores a past dataset into a server that is in use, as one of its clients. The server may be a running cluster's proxy.
 //!
-//! Decides what becomes of keys that are there already. Unless it is told to replace them, none is touched: a value goes by `RESTORE`, which a
-//! server refuses where there is a key of that name, so nobody's write is lost however the two meet. A server that holds anything is refused, unless
-//! it is said what is to become of that; so a dataset of the past is not mixed with today's by accident.
+//! No existing key is touched unless the user asks to replace keys. Each value is sent with `RESTORE`, which the server refuses if the key
+//! exists, so no concurrent write is lost. A server that holds keys is refused unless the user says what to do with them. So past and
+//! current data are never mixed by accident.
 //!
-//! Safe to be cut short at any moment, and to be begun again. A key of our own says meanwhile what is being given: whoever finds it there knows that
-//! the keys beside it are those of the run before, and goes on.
+//! A restore can be interrupted at any moment and run again. While it runs, a marker key names the dataset. A later run that finds the
+//! marker knows that the other keys come from the earlier run, and continues.
 //!
-//! Holds a few hundred keys at a time, or one value.
+//! Only a few hundred keys, or one large value, are in memory at a time.
 
 use super::batch::passes;
 use super::endpoint::Endpoint;
@@ -28,60 +28,60 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The key that says what is being given, in database 0.
+/// The marker key in database 0, which names the dataset that is being restored.
 const UNDER_WAY: &str = "redoubt:restoring";
-/// Commands that are sent at a time at most.
+/// The number of commands at which a pipeline is sent.
 const COMMANDS_AT_ONCE: usize = 500;
-/// Bytes that are sent at a time, until another command would be one too many.
+/// The size at which a pipeline is sent.
 const BYTES_AT_ONCE: usize = 1024 * 1024;
-/// Between two attempts to reach the server.
+/// The pause between two attempts to reach the server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long it is tried to give the same keys: longer than a failover takes.
+/// How long one pipeline is retried. It is longer than a failover.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Bytes of a key's name that are told to people at most.
+/// The most bytes of a key's name that a message shows.
 const NAME_BYTES_MAX: usize = 100;
 
-/// What becomes of what the server holds already.
+/// What to do with the server's existing keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
-    /// The server may hold no key.
+    /// The server must have no keys.
     Refuse,
-    /// It stays.
+    /// Existing keys stay.
     Keep,
-    /// A key of the same name is replaced, all others stay.
+    /// A restored key replaces a key of the same name. All other keys stay.
     Replace,
 }
 
-/// Where a dataset goes, and how.
+/// The target and options of a restore.
 #[derive(Clone, Debug)]
 pub struct Recipient {
     /// The server.
     pub into: Endpoint,
-    /// What becomes of what it holds.
+    /// What to do with its existing keys.
     pub existing: Existing,
-    /// What of the dataset it is given: by database and by how keys begin.
+    /// The databases and key prefixes to restore.
     pub filter: Filter,
 }
 
-/// What a server was given.
+/// The counts of a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Given {
-    /// Keys that it has now as they were then.
+    /// The number of restored keys.
     pub keys: u64,
-    /// Function libraries likewise.
+    /// The number of restored function libraries.
     pub functions: u64,
-    /// Keys and libraries that were left as they were found there.
+    /// The number of existing keys and libraries that were kept instead.
     pub kept: u64,
-    /// Keys that it was not given, since their time to live is over by now.
+    /// The number of keys that were skipped because they have expired.
     pub over: u64,
-    /// A module has data beside all keys, which no command gives to a server.
+    /// Whether the dataset has module data that belongs to no key. No command can restore such data.
     pub lacks_module_data: bool,
 }
 
-/// Why a server was not given all of it. What it was given stays.
+/// Why a restore is incomplete. The keys restored so far stay.
 #[derive(Debug, thiserror::Error)]
 pub enum GiveError {
-    /// It holds something.
+    /// The server has keys.
     #[error(
         "{target} was left as it was: it holds {keys} keys. Say --keep if those are to stay as they are, and only what is missing is to be \
          restored; or --replace if a restored key is to take the place of one that has its name"
@@ -89,10 +89,10 @@ pub enum GiveError {
     HasKeys {
         /// Its address.
         target: String,
-        /// How many.
+        /// The number of keys.
         keys: u64,
     },
-    /// Another dataset was not given to its end.
+    /// The restore of another dataset is unfinished.
     #[error(
         "{target} was left as it was: another restore into it was not finished ({found}). Finish that by saying it again; or say --keep or \
          --replace"
@@ -100,28 +100,28 @@ pub enum GiveError {
     Unfinished {
         /// Its address.
         target: String,
-        /// What it was.
+        /// The name of that dataset.
         found: String,
     },
-    /// It is no server to be written to so.
+    /// The server is not a valid target.
     #[error("{target} was left as it was: {why}")]
     Unfit {
         /// Its address.
         target: String,
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// It refuses a key.
+    /// The server refuses a key or a command.
     #[error("{target} refuses {what}: {error}. What was restored before stays; say the same again to go on")]
     Refused {
         /// Its address.
         target: String,
-        /// What it refuses.
+        /// The refused key or command.
         what: String,
-        /// What it said.
+        /// The server's error reply.
         error: String,
     },
-    /// It does not answer for long.
+    /// The server has been unavailable for too long.
     #[error("{target}: {why}. What was restored before stays; say the same again to go on")]
     Lost {
         /// Its address.
@@ -132,12 +132,12 @@ pub enum GiveError {
     /// The RDB can't be read.
     #[error("the dataset can't be read: {0}")]
     Io(#[from] io::Error),
-    /// It is damaged.
+    /// The RDB is damaged.
     #[error("the dataset can't be read: {0}")]
     Rdb(#[from] RdbError),
 }
 
-/// What an answer is to.
+/// The command that a reply belongs to.
 enum Asked {
     Select(Db),
     Key(Vec<u8>),
@@ -154,12 +154,12 @@ impl Asked {
     }
 }
 
-/// Commands on their way.
+/// A pipeline of commands.
 #[derive(Default)]
 struct Parcel {
     bytes: BytesMut,
     asked: Vec<Asked>,
-    /// Selected behind the last command.
+    /// The database that is selected after the last command.
     db: Option<Db>,
 }
 
@@ -179,7 +179,7 @@ impl Parcel {
     }
 }
 
-/// What the server is told of a dataset. Pure.
+/// Turns the items of a dataset into commands. It is pure.
 struct Packer<'a> {
     filter: &'a Filter,
     replace: bool,
@@ -192,7 +192,7 @@ impl Packer<'_> {
     fn pack(&mut self, item: &Item<'_>) {
         match item {
             Item::ModuleAux => self.given.lacks_module_data = true,
-            // Libraries belong to no database and no key.
+            // Libraries belong to no database and no key, so any filter excludes them.
             Item::Function(_) if !self.filter.dbs.is_empty() || !self.filter.prefixes.is_empty() => {}
             Item::Function(code) if self.replace => {
                 let args: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
@@ -210,7 +210,7 @@ impl Packer<'_> {
 
     fn key(&mut self, key: &KeyItem<'_>) {
         let expires_at_ms = key.expires_at_ms.unwrap_or(0);
-        // With REPLACE, a server would delete today's key of that name for it.
+        // Skip an expired key. With REPLACE, restoring it would delete the current key of that name.
         if key.expires_at_ms.is_some() && u64::try_from(expires_at_ms).unwrap_or(0) <= self.now.ms() {
             self.given.over += 1;
             return;
@@ -223,10 +223,10 @@ impl Packer<'_> {
     }
 }
 
-/// Gives the server what the RDB at `rdb` holds, of which `summary` tells; `what` says which dataset that is, in words.
+/// Restores the RDB at `rdb`, which `summary` describes, into the server. `what` names the dataset.
 ///
 /// # Errors
-/// [`GiveError`]. Begun again, it goes on.
+/// When the server is not a valid target, refuses a key or stays unavailable, or the RDB can't be read. Another call continues the restore.
 pub(crate) fn give<'a>(
     env: &'a Env,
     net: Arc<dyn Net>,
@@ -235,7 +235,7 @@ pub(crate) fn give<'a>(
     what: &'a str,
     progress: &'a (dyn Fn(String) + Send + Sync),
 ) -> BoxFuture<'a, Result<Given, GiveError>> {
-    // Boxed, so that it is compiled here and not by the program that restores.
+    // The future is boxed so that only this crate compiles it.
     Box::pin(give_unboxed(env, net, to, rdb, what, progress))
 }
 
@@ -287,7 +287,7 @@ struct Giver<'a> {
     env: Env,
     net: Arc<dyn Net>,
     to: &'a Recipient,
-    /// With database 0 selected, between two parcels.
+    /// The connection, which is kept between two pipelines.
     conn: Option<Target>,
 }
 
@@ -303,7 +303,7 @@ impl Giver<'_> {
         }
     }
 
-    /// Sees whether the server may be given the dataset, and says there that it is.
+    /// Checks that the server may get the dataset, and writes the marker key.
     async fn begin(&mut self, summary: &Summary, what: &str) -> Result<(), GiveError> {
         let failed = |e: TargetError| GiveError::Unfit {
             target: self.to.into.address().to_owned(),
@@ -356,7 +356,7 @@ impl Giver<'_> {
         Ok(())
     }
 
-    /// Sends a parcel until all of it was answered. What is sent again finds its own keys there.
+    /// Sends a pipeline, and retries until all its commands are answered. A retry may find the keys that the earlier attempt restored.
     async fn send(&mut self, parcel: Parcel, given: &mut Given) -> Result<(), GiveError> {
         if parcel.asked.is_empty() {
             return Ok(());
@@ -400,7 +400,7 @@ impl Giver<'_> {
         }
     }
 
-    /// Counts what became of a parcel; or why it has to be sent again.
+    /// Adds a pipeline's results to `given`, or returns the reason why it must be sent again.
     fn count(
         &self,
         parcel: &Parcel,
@@ -411,7 +411,7 @@ impl Giver<'_> {
         let mut now = *given;
         for (asked, answer) in parcel.asked.iter().zip(answers) {
             let error = answer.as_error();
-            // A library says so in words.
+            // An existing library is reported only in the error's text, with no code.
             let is_there = error.is_some_and(|e| e.starts_with("BUSYKEY") || e.contains("already exists"));
             match (asked, error) {
                 (_, Some(error)) if passes(error) => return Ok(Some(error.to_owned())),
@@ -432,7 +432,7 @@ impl Giver<'_> {
         Ok(None)
     }
 
-    /// One command in database 0, for as long as it takes.
+    /// Sends one command in database 0, with the same retries as a pipeline.
     async fn call(&mut self, args: &[&[u8]]) -> Result<(), GiveError> {
         let mut parcel = Parcel::default();
         parcel.push(POSITION_DB, args, Asked::Select(POSITION_DB));
@@ -440,7 +440,7 @@ impl Giver<'_> {
     }
 }
 
-/// Which dataset is given, in words: what [`give`] knows an earlier run by.
+/// Returns the dataset's name, by which [`give`] recognizes an earlier run.
 pub(crate) fn named(cluster: impl std::fmt::Display, at: Offset, filter: &Filter) -> String {
     format!("cluster={cluster} offset={at} filter={filter}")
 }
@@ -469,7 +469,7 @@ mod tests {
         let words = |command: Result<redoubt_resp::stream::Command<'_>, _>| {
             let mut args = command.unwrap().args;
             if args.len() > 3 {
-                // The value.
+                // Drop the value.
                 args.remove(3);
             }
             String::from_utf8(args.join(&b' ')).unwrap()

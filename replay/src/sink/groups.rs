@@ -1,7 +1,7 @@
-//! The groups of what a tail delivers.
+//! Splits the entries of a tail into transactions.
 //!
-//! Decides where each group ends, and proves that the bytes continue the very history that the target's position names: the
-//! chain behind every entry must be that of the position, extended. Promises the same groups however the entries are cut. Pure.
+//! It also proves that the bytes continue the history that the target's position names: the position's chain, extended by the bytes, must
+//! equal the chain at the end of every entry. The transactions are the same however the entries are cut. This module is pure.
 
 use super::position::Place;
 use bytes::{Bytes, BytesMut};
@@ -9,73 +9,72 @@ use redoubt_resp::stream::{GroupEnd, StreamError, StreamScanner};
 use redoubt_types::{Chain, Db, Offset, WallTime};
 use std::collections::VecDeque;
 
-/// Bytes of one group at most: what a stock server takes of one client's unfinished request by default
-/// (`client-query-buffer-limit`). It is held in memory.
+/// The largest transaction, which must fit in memory. This is the default `client-query-buffer-limit` of a stock server.
 pub(super) const GROUP_BYTES_MAX: usize = 1 << 30;
 
-/// Why bytes can't be taken for the journal's at the position.
+/// Why the journal's bytes can't continue the target's position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupsError {
-    /// The journal holds another history than the one that was applied.
+    /// The journal's history differs from the history that was applied.
     #[error(
         "the target's position is of another history: the chain before {at} is {journal} in the journal, and {known} here"
     )]
     OtherHistory {
-        /// Where.
+        /// The offset at which the chains were compared.
         at: Offset,
-        /// The journal's.
+        /// The journal's chain.
         journal: Chain,
-        /// The position's, extended.
+        /// The position's chain, extended to `at`.
         known: Chain,
     },
-    /// Bytes are missing or come twice.
+    /// Bytes are missing or repeated.
     #[error("bytes at {start} do not continue {at}")]
     Gap {
-        /// Where they begin.
+        /// The start of the received bytes.
         start: Offset,
-        /// Where they should.
+        /// The expected start.
         at: Offset,
     },
-    /// The bytes are no replication stream.
+    /// The bytes are not a replication stream.
     #[error("the stream behind {at} can't be read: {error}")]
     Stream {
-        /// The last boundary.
+        /// The last transaction boundary.
         at: Offset,
         /// What is wrong.
         error: StreamError,
     },
-    /// A group is larger than what can be applied at once.
+    /// A transaction is too large to be applied at once.
     #[error("the group at {0} has more than {GROUP_BYTES_MAX} bytes")]
     TooLarge(Offset),
 }
 
-/// One command, or one MULTI … EXEC.
+/// One transaction: a single command, or one MULTI … EXEC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) bytes: Bytes,
     /// The database that is selected before it.
     pub(super) db: Db,
-    /// Behind it.
+    /// The position after it.
     pub(super) end: Place,
     /// When the master's proxy captured it.
     pub(super) captured: WallTime,
 }
 
-/// See the module's head.
+/// Collects a tail's bytes and queues the whole transactions.
 #[derive(Debug)]
 pub(super) struct Groups {
     scanner: StreamScanner,
-    /// The end of the last whole group.
+    /// The end of the last whole transaction.
     end: Place,
-    /// Of a group whose rest is to come.
+    /// The bytes of an incomplete transaction.
     unfinished: BytesMut,
-    /// Behind `unfinished`.
+    /// The chain at the end of `unfinished`.
     chain: Chain,
     ready: VecDeque<Group>,
 }
 
 impl Groups {
-    /// From `place` on.
+    /// Starts at `place`.
     pub(super) fn new(place: Place) -> Self {
         Groups {
             scanner: StreamScanner::with_db(place.db),
@@ -86,10 +85,11 @@ impl Groups {
         }
     }
 
-    /// Takes the bytes of one entry, behind which the chain is `chain_end`.
+    /// Adds the bytes of one entry. `chain_end` is the journal's chain at their end.
     ///
     /// # Errors
-    /// [`GroupsError`], which is final. What is ready by then is good, unless the history is another.
+    /// When the bytes don't continue the stream or can't be parsed, or a transaction is too large. The error is final. The queued
+    /// transactions are still valid, unless the history differs.
     pub(super) fn push(
         &mut self,
         start: Offset,
@@ -148,10 +148,10 @@ impl Groups {
         Ok(())
     }
 
-    /// The tail stands at `tail`, with this chain before it.
+    /// Checks a mark, which says that the journal has `chain` at `tail`.
     ///
     /// # Errors
-    /// [`GroupsError::OtherHistory`].
+    /// [`GroupsError::OtherHistory`] when the chains differ.
     pub(super) fn mark(&self, tail: Offset, chain: Chain) -> Result<(), GroupsError> {
         if self.unfinished.is_empty() && tail == self.end.offset && chain != self.end.chain {
             return Err(GroupsError::OtherHistory {
@@ -163,12 +163,12 @@ impl Groups {
         Ok(())
     }
 
-    /// The next group.
+    /// Returns the next transaction without removing it.
     pub(super) fn next(&self) -> Option<&Group> {
         self.ready.front()
     }
 
-    /// Has done with the next group.
+    /// Removes the next transaction.
     pub(super) fn pop(&mut self) {
         self.ready.pop_front();
     }

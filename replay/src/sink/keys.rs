@@ -1,8 +1,8 @@
-//! Which arguments of a command are keys: what the target says of its own commands (`COMMAND`).
+//! Finds the keys among a command's arguments, using the target's reply to `COMMAND`.
 //!
-//! Decides by key specifications, which servers have since 7.0. Of `SORT` they tell only the first key, since the others stand
-//! anywhere or are made of elements: those are found here. Promises all keys that a command names, or to say that they are not known;
-//! a command that the server does not describe is never taken for one without keys. Pure.
+//! It uses the key specifications that servers have had since 7.0. The specification of `SORT` locates only the first key, because its
+//! other keys can be anywhere or are built from elements. So this module parses `SORT` itself. It returns either all keys of a command or
+//! none: a command that the server does not describe has unknown keys, and is never treated as having no keys. This module is pure.
 
 use redoubt_resp::reply::Value;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// A key that a command names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Key<'a> {
-    /// Its name; of keys that are made from a pattern, what all their names begin with.
+    /// Its name. For keys that are built from a pattern, their common prefix.
     pub(super) name: &'a [u8],
     /// Whether the command may change it.
     pub(super) is_written: bool,
@@ -20,16 +20,17 @@ pub(super) struct Key<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Begin {
     At(usize),
-    /// Behind this word, which is looked for from here on; from behind where that is negative.
+    /// After this keyword. The search starts at this index, and runs backwards from the end if the index is negative.
     Behind(String, i64),
 }
 
-/// How many there are.
+/// How to find the keys once their beginning is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Find {
-    /// Up to `last`, counted from the first one, or from behind where it is negative: of all arguments, or of a part of them.
+    /// Keys up to `last`, which counts from the first key, or from the end if it is negative. A `limit` above 1 uses only that fraction of
+    /// the remaining arguments.
     Range { last: i64, step: usize, limit: i64 },
-    /// As many as a number tells.
+    /// An argument gives the number of keys.
     Counted {
         number: usize,
         first: usize,
@@ -44,15 +45,16 @@ struct Place {
     is_written: bool,
 }
 
-/// See the module's head.
+/// The key specifications of the target's commands.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
-    /// By name in lower case, a subcommand behind `|`. `None`: its keys can't be told from its arguments.
+    /// The specifications by lower-case command name, with a subcommand after `|`. `None` means that the keys can't be determined from the
+    /// arguments.
     commands: BTreeMap<String, Option<Vec<Place>>>,
 }
 
 impl Keys {
-    /// From the answer to `COMMAND`.
+    /// Parses the reply to `COMMAND`.
     pub(super) fn of(answer: &Value) -> Self {
         let mut keys = Keys::default();
         answer
@@ -74,14 +76,14 @@ impl Keys {
             return;
         };
         let specifications = array(8);
-        // Servers before 7.0 have none, whatever keys their commands have.
+        // Servers before 7.0 have no key specifications, even for commands with keys.
         let is_told = fields.len() > 8 && (!specifications.is_empty() || !has_flag(array(2), "movablekeys"));
         let places = specifications.iter().filter(|spec| !is_no_key(spec)).map(place);
         let places = is_told.then(|| places.collect()).flatten();
         self.commands.insert(name.to_ascii_lowercase(), places);
     }
 
-    /// The keys of the command `args`; `None` when they are not known.
+    /// Returns the keys of the command `args`, or `None` if they are unknown.
     pub(super) fn named<'a>(&self, args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
         let name = std::str::from_utf8(args.first()?).ok()?.to_ascii_lowercase();
         if name == "sort" {
@@ -110,12 +112,12 @@ fn flags(specification: &Value) -> &[Value] {
     flags.unwrap_or_default()
 }
 
-/// A channel, for instance.
+/// Whether the specification describes an argument that is not a key, such as a channel.
 fn is_no_key(specification: &Value) -> bool {
     has_flag(flags(specification), "not_key")
 }
 
-/// `None` for what does not tell all keys.
+/// Parses a key specification. Returns `None` if it does not locate all its keys.
 fn place(specification: &Value) -> Option<Place> {
     let part = |name: &str| {
         let part = specification.field(name)?;
@@ -157,7 +159,7 @@ fn place(specification: &Value) -> Option<Place> {
 }
 
 impl Place {
-    /// Adds the keys at this place; `None` when the arguments are not as they should be.
+    /// Adds the keys that this specification locates. Returns `None` if the arguments are malformed.
     fn find<'a>(&self, args: &[&'a [u8]], out: &mut Vec<Key<'a>>) -> Option<()> {
         let count = i64::try_from(args.len()).ok()?;
         let begin = match &self.begin {
@@ -171,7 +173,7 @@ impl Place {
                         (1..=last).rev().find(is_word)
                     }
                 };
-                // An option that is not there.
+                // The optional keyword is absent.
                 let Some(found) = found else { return Some(()) };
                 found + 1
             }
@@ -204,7 +206,7 @@ impl Place {
     }
 }
 
-/// Those of `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]`.
+/// Returns the keys of `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]`.
 fn sorted<'a>(args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
     let key = |name: &'a [u8], is_written| Key { name, is_written };
     let mut keys = vec![key(args.get(1)?, false)];
@@ -212,7 +214,7 @@ fn sorted<'a>(args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
     while let Some(option) = args.get(at) {
         let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
         if is("BY") || is("GET") {
-            // Without a star no key is made of it.
+            // A pattern without a star names no key.
             let pattern = args.get(at + 1)?;
             let star = pattern.iter().position(|byte| *byte == b'*');
             keys.extend(star.map(|star| key(&pattern[..star], false)));

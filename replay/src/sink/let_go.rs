@@ -1,9 +1,9 @@
-//! Makes a target stand alone: its times to live become true.
+//! Detaches a target by setting its real expiry times.
 //!
-//! Only once nothing follows any more (H20, see the `expiry` module), so the position says first that it is being let go; a
-//! replay that still runs is stopped by that at its next write, and none begins again. Every time that is deferred is then set to
-//! what it means, key by key and field by field; what is over by then ends at once, as on a replica that is promoted. Whatever
-//! interrupts this, it is begun again: a time that was made true is not taken for a deferred one.
+//! This is safe only when no more effects follow (H20, see the `expiry` module). So the first step records in the position that detaching
+//! has begun. That stops a running replay at its next write, and keeps any other replay from starting. Every deferred time is then set to
+//! its real value, key by key and field by field. A key or field whose time has passed expires at once, as on a promoted replica. An
+//! interrupted run can be repeated, because a real time is not mistaken for a deferred time.
 
 use super::batch::{Batch, Outcome};
 use super::endpoint::Endpoint;
@@ -17,24 +17,24 @@ use redoubt_resp::reply::Value;
 use redoubt_types::{Db, Offset};
 use std::sync::Arc;
 
-/// Keys, or fields of one hash, that are looked at at a time.
+/// The number of keys, or fields of one hash, that one scan step requests.
 const AT_ONCE: &[u8] = b"500";
 
-/// A target that stands alone.
+/// The result of detaching a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LetGo {
     /// Everything before this offset was applied to it.
     pub at: Offset,
-    /// Keys whose time was made true.
+    /// The number of keys whose real expiry time was set.
     pub keys: u64,
-    /// Fields of hashes likewise.
+    /// The number of hash fields whose real expiry time was set.
     pub fields: u64,
 }
 
-/// Lets the target at `endpoint` go, whose position is kept under `key`. The journal is not asked: it may be gone.
+/// Detaches the target at `endpoint`, whose position is stored under `key`. It does not contact the journal, which may be gone.
 ///
 /// # Errors
-/// [`SinkError`]; it can be begun again then.
+/// When the target has no valid position, is broken or still loading a base, or a command fails. The call is safe to repeat.
 pub async fn let_go(
     env: &Env,
     net: Arc<dyn Net>,
@@ -66,7 +66,7 @@ pub async fn let_go(
     position.stage = Stage::LettingGo;
     target.multi().await.map_err(failed)?;
     write(&mut target, endpoint, key, &position).await?;
-    // The next transaction has begun there; what is asked now is not to be in one.
+    // The old connection has already begun its next transaction, and the following commands must run outside one.
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     let dbs = target.state().await.map_err(failed)?.keys;
     for (db, _) in dbs {
@@ -80,7 +80,7 @@ pub async fn let_go(
     Ok(done)
 }
 
-/// Writes a position and nothing else, behind WATCH and MULTI.
+/// Writes only the position. The connection must already have sent WATCH and MULTI.
 pub(super) async fn write(
     target: &mut Target,
     endpoint: &Endpoint,
@@ -102,7 +102,7 @@ pub(super) async fn write(
     }
 }
 
-/// The next cursor and the elements of an answer to SCAN or HSCAN.
+/// Returns the next cursor and the elements of a reply to SCAN or HSCAN.
 fn scanned(answer: &Value) -> Option<(Vec<u8>, Vec<&[u8]>)> {
     let [cursor, items] = answer.as_array()? else {
         return None;
@@ -153,7 +153,7 @@ async fn database(target: &mut Target, db: Db, done: &mut LetGo) -> Result<(), T
     }
 }
 
-/// The fields of one hash.
+/// Sets the real expiry times of one hash's fields.
 async fn fields(target: &mut Target, key: &[u8], done: &mut LetGo) -> Result<(), TargetError> {
     let mut cursor = b"0".to_vec();
     loop {
@@ -165,7 +165,7 @@ async fn fields(target: &mut Target, key: &[u8], done: &mut LetGo) -> Result<(),
             let mut ask: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
             ask.extend(&names);
             let answers = target.ask(&[ask]).await?;
-            // A server that does not know the command has no such times; nor has a hash that ended meanwhile.
+            // A server that lacks the command has no field expiry times. Neither does a hash that has expired meanwhile.
             let Some(times) = answers.first().and_then(Value::as_array) else {
                 return Ok(());
             };

@@ -1,9 +1,9 @@
-//! Gives an empty target the journal's base, so that the stream can be followed from there.
+//! Loads the journal's base into an empty target, so that the target can follow the stream from there.
 //!
-//! Promises that a target never looks finished before all of the base was applied and was what its checksum says: until then its
-//! position names the part that it holds, and no offset. Whoever finds that position makes the same effects again, passes over those
-//! that the target holds, and goes on; or begins anew, on a target that is emptied in the first transaction, when the base is gone or
-//! what the target holds is not a part of it.
+//! A target never looks complete before the whole base is applied and its checksum has matched. Until then, its position names the loaded
+//! part and no offset. A replay that finds such a position generates the same effects again, skips those that the target has, and
+//! continues. If the base is gone, or the target's part does not match it, the replay starts again and empties the target in the first
+//! batch.
 
 use super::SinkError;
 use super::base::BaseEffects;
@@ -19,14 +19,14 @@ use redoubt_types::Base;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::slice;
 
-/// A base as it comes.
+/// A base that is being downloaded and turned into effects.
 struct Source {
     reader: BaseReader,
     effects: BaseEffects,
 }
 
 impl Source {
-    /// Reads until there is an effect; `false` when all of the base was read and is as its checksum says.
+    /// Reads until an effect is available. Returns `false` once the whole base is read and its checksum has matched.
     async fn fill(&mut self) -> Result<bool, Over> {
         while self.effects.next().is_none() {
             match self.reader.next().await.map_err(unread)? {
@@ -37,7 +37,7 @@ impl Source {
         Ok(true)
     }
 
-    /// Passes over what the target holds; `false` when that is no part of this base.
+    /// Skips the effects that the target already has. Returns `false` if they are not a part of this base.
     async fn pass(&mut self, had: Loading) -> Result<bool, Over> {
         while self.effects.given().effects < had.effects {
             if !self.fill().await? {
@@ -54,8 +54,8 @@ fn unread(error: ClientError) -> Over {
 }
 
 impl Follower {
-    /// Brings a target that stands nowhere yet to the first place that it can be followed from. The connection is in a transaction
-    /// behind that.
+    /// Brings an empty or partly loaded target to the first position from which it can follow the stream. The connection is in a
+    /// transaction afterwards.
     pub(super) async fn load(&mut self, target: &mut Target, found: Standing) -> Result<Place, Over> {
         let mut had = match found {
             Standing::Loading(loading) => Some(loading),
@@ -115,7 +115,7 @@ impl Follower {
             batch.push(effect, &end, base.captured);
             source.effects.pop();
         }
-        // Nothing says that the target stands at the base's offset before this has held.
+        // This check must pass before the position names the base's offset.
         let place = source.effects.end().map_err(SinkError::from)?;
         self.commit(target, batch, &before, &Standing::At(place.clone()))
             .await?;
@@ -129,8 +129,8 @@ impl Follower {
         }
     }
 
-    /// The base to load: the one that the target has a part of, if the stream behind it is still there, or else the journal's; `None`
-    /// when that has none yet.
+    /// Chooses the base to load. It prefers the base that the target has partly loaded, if the stream after that base still exists.
+    /// Otherwise it returns the journal's current base, or `None` if there is none yet.
     async fn base(&self, had: Option<Loading>) -> Result<Option<Base>, Over> {
         if let Some(had) = had {
             let (bases, beginning) = self.client.bases().await.map_err(unread)?;

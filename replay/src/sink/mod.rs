@@ -1,18 +1,22 @@
-//! Client mode: the journal applied, in order, to any server that speaks RESP, by an ordinary client.
+//! Client mode: applies the journal in order to any RESP server, as an ordinary client.
 //!
-//! For servers that can't be told REPLICAOF. Decides when what is read from the journal goes to the target, and where to go on
-//! after whatever happened to either side. Promises that the target holds exactly what the stream up to its position gives
-//! (docs/client-mode.md): the position is written in the same transaction as the effects that lead there, by one program at a time.
+//! It is for servers that don't accept REPLICAOF. It decides when the journal's bytes go to the target, and where to resume after a failure
+//! on either side. The target holds exactly the result of the stream up to its position (docs/client-mode.md). This holds because the
+//! position is written in the same transaction as the effects that lead to it, and by one program at a time.
 //!
-//! What is not known about a transaction (the connection broke, no answer came) is never guessed: the next connection reads the
-//! position, and that says. A transaction that is executed late, from a connection that was given up, can't do harm either: it
-//! stands behind a WATCH of the position that it was made for, and EXEC does nothing once that moved.
+//! The outcome of a batch is never guessed. If the connection breaks or no reply comes, the next connection reads the position. A batch
+//! from an abandoned connection can't do harm later either: it follows a WATCH of the position that it was built for, and EXEC does nothing
+//! once that position has changed.
 //!
-//! In the order of the data's path: `groups` (of what the tail delivers), `translate` with `filter`, `keys`, `narrow`, `expiry` and `obeyed` (what
-//! they mean for the target), `batch` (transactions, and what the answers mean), `target` (a connection), `position` (where the target is), and
-//! beside the path `pace`, `progress`, `endpoint` and `let_go`. An empty target begins with a base: `base` (what it means), `load`. A server
-//! that is in use, and is to have a dataset of the past, is another matter: `give`. All but
-//! `target`, `progress`, `apply`, `load`, `let_go`, `give` and [`follow`] are pure.
+//! In data-path order:
+//! - `groups` splits the tail into transactions.
+//! - `translate` turns them into commands, using `filter`, `keys`, `narrow`, `expiry` and `obeyed`.
+//! - `batch` builds the batches and interprets the replies.
+//! - `target` is the connection, and `position` records how far the target is.
+//!
+//! `pace`, `progress`, `endpoint` and `let_go` are off that path. An empty target starts from a base, which `base` turns into commands and
+//! `load` sends. `give` is separate: it restores a past dataset into a server that is in use. All modules are pure except `target`,
+//! `progress`, `apply`, `load`, `let_go`, `give` and [`follow`].
 
 mod apply;
 mod base;
@@ -51,16 +55,16 @@ use redoubt_client::TailError;
 use redoubt_types::{ClusterId, JournalName, Offset};
 use target::TargetError;
 
-/// How a target is followed into.
+/// The settings of client mode.
 #[derive(Clone, Debug)]
 pub struct SinkConfig {
     /// The target.
     pub into: Endpoint,
     /// The key in its database 0 that holds the position.
     pub position_key: String,
-    /// What is left out.
+    /// The parts of the stream to exclude.
     pub filter: Filter,
-    /// Commands per second at most.
+    /// The most commands per second.
     pub commands_per_second_max: Option<u32>,
     /// Whether to end at the tail that a quorum confirms at the start.
     pub until_tail: bool,
@@ -68,40 +72,40 @@ pub struct SinkConfig {
     pub endpoints: Vec<String>,
     /// The journal.
     pub journal: JournalName,
-    /// The cluster it must belong to; `None` takes whichever the endpoints are of.
+    /// The expected cluster. `None` accepts the cluster that the endpoints belong to.
     pub cluster: Option<ClusterId>,
     /// This replay's name in `redoubt status`.
     pub name: String,
-    /// Where monitoring may read its metrics, `ip:port`.
+    /// Where the metrics are served.
     pub metrics: Option<redoubt_metrics::Place>,
 }
 
-/// Why a target is not followed into any further. What passes by itself is not among it.
+/// Why client mode has stopped. Temporary failures are retried, and never appear here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SinkError {
-    /// It may not be followed into.
+    /// The server is not a valid target.
     #[error("{target} can't be followed into: {why}")]
     Unfit {
         /// Its address.
         target: String,
-        /// Why.
+        /// The reason.
         why: Unfollowable,
     },
-    /// It refuses what it must allow.
+    /// The target refuses a command that it must allow.
     #[error("{target}: {why}")]
     Refused {
         /// Its address.
         target: String,
-        /// What it refuses.
+        /// The refused command and the error.
         why: String,
     },
-    /// An effect failed on it.
+    /// An effect failed on the target.
     #[error(transparent)]
     Failed(Failure),
-    /// A group can't be applied.
+    /// A transaction can't be applied.
     #[error(transparent)]
     Translate(#[from] TranslateError),
-    /// The journal's bytes don't continue what was applied.
+    /// The journal's bytes don't continue the applied stream.
     #[error(transparent)]
     Groups(#[from] GroupsError),
     /// The journal can't be read from the target's position on.
@@ -109,10 +113,10 @@ pub enum SinkError {
     Tail {
         /// The target's position.
         at: Offset,
-        /// Why.
+        /// The tail's error.
         error: TailError,
     },
-    /// What the target lacks is in a base, which only an empty one is given.
+    /// The journal was trimmed past the target's position. The missing writes are in a base, which only an empty target can load.
     #[error(
         "{target} stands at {at}, but the journal's editlogs begin at {beginning}: what is before that is in a base, which only an empty \
          server is given. Empty it (FLUSHALL, FUNCTION FLUSH), and begin anew"
@@ -133,31 +137,31 @@ pub enum SinkError {
     UnreadableBase {
         /// Its address.
         target: String,
-        /// What it is.
+        /// Its product and version.
         own: String,
-        /// Where the base stands.
+        /// The base's offset.
         at: Offset,
-        /// Who wrote it.
+        /// The server that wrote the base.
         server: String,
-        /// The version of its format.
+        /// The base's RDB version.
         rdb_version: u32,
     },
-    /// The base can't be given to it.
+    /// The base can't be loaded into the target.
     #[error(transparent)]
     Base(#[from] BaseError),
-    /// The connection breaks at the same transaction again and again.
+    /// The connection keeps breaking at the same batch.
     #[error("{target} broke the connection {times} times at the transaction behind {at}: {why}")]
     Stuck {
         /// Its address.
         target: String,
-        /// How often.
+        /// The number of attempts.
         times: u32,
-        /// Where it is.
+        /// The target's position.
         at: Offset,
-        /// How it broke the last time.
+        /// The last error.
         why: String,
     },
-    /// Metrics can't be told where they are wanted: a sentence.
+    /// The metrics can't be served at the configured address.
     #[error("{0}")]
     Metrics(String),
     /// The configuration names no journal node.
@@ -165,7 +169,7 @@ pub enum SinkError {
     NoEndpoints,
 }
 
-/// A target's error as a final one.
+/// Converts a target's error to a final error.
 fn refused(endpoint: &Endpoint, error: &TargetError) -> SinkError {
     SinkError::Refused {
         target: endpoint.address().to_owned(),

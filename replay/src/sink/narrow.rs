@@ -1,33 +1,33 @@
-//! What of a command is left when some of its keys are left out.
+//! Reduces a command to its effect on the keys that the filter includes.
 //!
-//! Decides so that the keys that are in hold what they hold on the master, always. A command of keys that are in only stays as it is, and
-//! one of others only is left out. Of one with both, what happens to the keys that are in may be told without the others; where it
-//! can't, since what is written to a key depends on the content of one that the target lacks, there is no right answer, and replay ends
-//! before it. Pure.
+//! The included keys always hold the same data as on the master. A command with only included keys stays unchanged, and a command with only
+//! excluded keys is dropped. A command with both is rewritten if its effect on the included keys is independent of the others. If an
+//! included key's new value depends on an excluded key, no correct rewrite exists, and the replay stops before the command. This module is
+//! pure.
 
 use super::keys::Key;
 use std::borrow::Cow;
 
-/// What is done instead of a command.
+/// What to send in place of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Narrowed<'a> {
     /// The command itself.
     Whole,
     /// Nothing.
     Nothing,
-    /// This one.
+    /// This replacement command.
     Instead(Vec<Cow<'a, [u8]>>),
 }
 
-/// What a key that is in would hold depends on one that is not.
+/// The error that an included key's new value depends on an excluded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Depends;
 
-/// Narrows the command `args`, which names `keys`, to the keys that `has` says are in. An effect of the stream is known to have succeeded
-/// on the master.
+/// Reduces the command `args`, which names `keys`, to the keys that `has` includes. It relies on the command having succeeded on the
+/// master, as every effect in the stream has.
 ///
 /// # Errors
-/// [`Depends`].
+/// When an included key's new value depends on an excluded key.
 pub(super) fn narrowed<'a>(
     args: &[&'a [u8]],
     keys: &[Key<'a>],
@@ -64,7 +64,7 @@ pub(super) fn narrowed<'a>(
                 [Cow::Borrowed(args[0]), count].into_iter().chain(kept).collect(),
             ));
         }
-        // What leaves a key that is in, and what is known to come to it.
+        // Removing data from an included key needs no other key. Neither does adding a member that the command names.
         b"RENAME" | b"RENAMENX" if first_is_in => vec![b"DEL", first],
         b"RPOPLPUSH" | b"BRPOPLPUSH" if first_is_in => vec![b"RPOP", first],
         b"LMOVE" | b"BLMOVE" if first_is_in => {
@@ -86,7 +86,7 @@ mod tests {
     use super::super::keys::tests::keys;
     use super::*;
 
-    /// With keys that begin with `in`.
+    /// Narrows `command` to the keys that begin with `in`.
     fn of(command: &str) -> Result<String, Depends> {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let keys = keys().named(&args).unwrap();

@@ -1,12 +1,12 @@
-//! Effects that a server takes from its master only, in the words of an ordinary client.
+//! Rewrites effects that a server accepts only from its master, so that an ordinary client may send them.
 //!
-//! `XADD s MAXLEN ~ 100 LIMIT 50 * f v` trims whole nodes of a stream, and how many entries that are depends on the server. So a master tells its
-//! replicas how many are left, as `MAXLEN = 130 LIMIT 50`: exact, with a limit that a replica passes over. An ordinary client may give a limit only
-//! to what is not exact. Without the limit the command means the same to every server.
+//! `XADD s MAXLEN ~ 100 LIMIT 50 * f v` trims whole nodes of a stream, so the number of removed entries depends on the server. A master
+//! therefore replicates the exact remaining length, as `MAXLEN = 130 LIMIT 50`, and a replica ignores the limit. An ordinary client may use
+//! a limit only with approximate trimming. Without the limit, the command has the same effect on every server.
 //!
-//! The other things that a server grants its master alone are no matter of words (docs/client-mode.md lists them). Pure.
+//! A master's other privileges can't be replaced by rewriting commands; docs/client-mode.md lists them. This module is pure.
 
-/// The command `args` as an ordinary client may say it; `None` when it may say it as it is.
+/// Returns `args` in a form that an ordinary client may send, or `None` if no change is needed.
 pub(super) fn plainly<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let is = |at: usize, name: &str| {
         args.get(at)
@@ -16,7 +16,7 @@ pub(super) fn plainly<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         return None;
     }
     let (mut at, mut exact, mut limit) = (2, false, None);
-    // Up to the entry's id, which is no option; behind it stand the user's own words.
+    // The options end at the entry's id. The arguments after it are user data.
     loop {
         at += if is(at, "MAXLEN") || is(at, "MINID") {
             exact = !is(at + 1, "~");

@@ -1,21 +1,21 @@
-//! How fast effects are applied at most. Pure: is told the time.
+//! Limits the rate at which effects are applied. This module is pure: the caller passes the time.
 
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// Parts of a second into which a limit is cut: a server is not to be given a second's worth at once.
+/// The number of slices per second. A server should not get a whole second's commands at once.
 const SLICES: u32 = 20;
 
 /// A limit of commands per second.
 #[derive(Clone, Debug)]
 pub(super) struct Pace {
     per_second: Option<u32>,
-    /// When what was sent so far may have been sent.
+    /// The time by which the rate allows all commands sent so far.
     due: BootTime,
 }
 
 impl Pace {
-    /// No more than `per_second`, if that is given and not 0.
+    /// Creates a limit of `per_second` commands. `None` and 0 mean no limit.
     pub(super) fn new(per_second: Option<u32>, now: BootTime) -> Self {
         Pace {
             per_second: per_second.filter(|n| *n > 0),
@@ -23,18 +23,18 @@ impl Pace {
         }
     }
 
-    /// Commands of one batch at most, of `max` without a limit.
+    /// Returns the most commands for one batch, which is `max` if there is no limit.
     pub(super) fn batch_max(&self, max: usize) -> usize {
         self.per_second
             .map_or(max, |n| max.min((n / SLICES).max(1) as usize))
     }
 
-    /// `commands` were sent: how long to wait before the next.
+    /// Records that `commands` were sent, and returns how long to wait before the next batch.
     pub(super) fn sent(&mut self, commands: usize, now: BootTime) -> Duration {
         let Some(per_second) = self.per_second else {
             return Duration::ZERO;
         };
-        // What was not used is lost: a pause is no reason for a burst.
+        // Unused time is not saved up, so no burst follows a pause.
         let since = if self.due.since(now).is_zero() {
             now
         } else {

@@ -1,33 +1,33 @@
-//! How far a target is, as the target itself keeps it.
+//! The target's position in the journal, which is stored on the target itself.
 //!
-//! Decides how a position reads as the value of one key, and whether a target that holds it (or none) may be followed. The
-//! value is written in the same transaction as the effects that lead there, so it is true of the data beside it whatever is
-//! killed, restored from an older copy or failed over. Pure.
+//! This module formats the position as the value of one key, and decides whether a target may resume. The value is written in the same
+//! transaction as the effects that lead to it. So it always matches the target's data, even after a kill, a restore from an older copy or a
+//! failover. This module is pure.
 
 use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, JournalName, Offset};
 use std::fmt;
 
-/// What the value begins with: the format and its version.
+/// The first word of the value, which names the format and its version.
 const HEAD: &str = "redoubt-position-1";
 
-/// What may be done to the target next.
+/// The target's stage, which decides what may be done to it next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It holds a part of a base, and so is equal to the journal nowhere.
+    /// The target holds only a part of a base, so it equals the journal at no offset.
     Loading(Loading),
-    /// It is followed: times to live are deferred.
+    /// The target follows the journal. Its expiry times are deferred.
     Following,
-    /// Times to live are being made true.
+    /// The target is being detached. Its real expiry times are being set.
     LettingGo,
-    /// It stands alone: times to live are true.
+    /// The target is detached. Its expiry times are real.
     LetGo,
-    /// An effect failed on it: it is not equal to the journal.
+    /// An effect failed on the target, so it differs from the journal.
     Broken,
 }
 
-/// What the name of [`Stage::Loading`] begins with.
+/// The prefix of the text for [`Stage::Loading`].
 const LOADING: &str = "loading:";
-/// The names of all others.
+/// The texts for all other stages.
 const STAGES: [(Stage, &str); 4] = [
     (Stage::Following, "following"),
     (Stage::LettingGo, "letting-go"),
@@ -66,16 +66,16 @@ impl Stage {
 /// How much of a base a target holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Loading {
-    /// Which one.
+    /// The base's name.
     pub(crate) base: BaseName,
-    /// How many of the effects that it is given as.
+    /// The number of the base's effects that the target has.
     pub(crate) effects: u64,
     /// The chain of their bytes.
     pub(crate) chain: Chain,
 }
 
 impl Loading {
-    /// Nothing of `base` yet.
+    /// Returns the state before the first effect of `base`.
     pub(crate) fn begun(base: BaseName) -> Self {
         Loading {
             base,
@@ -90,14 +90,14 @@ impl Loading {
 pub(crate) struct Place {
     /// Everything before it was applied.
     pub(crate) offset: Offset,
-    /// The chain before it.
+    /// The chain of the stream before `offset`.
     pub(crate) chain: Chain,
     /// The database that the stream has selected there.
     pub(crate) db: Db,
 }
 
 impl Place {
-    /// Where every journal begins.
+    /// Returns the start of a journal.
     pub(crate) fn beginning() -> Self {
         Place {
             offset: Offset::ZERO,
@@ -106,7 +106,7 @@ impl Place {
         }
     }
 
-    /// Where `base` stands.
+    /// Returns the place of `base`.
     pub(crate) fn of(base: &Base) -> Self {
         Place {
             offset: base.at(),
@@ -116,19 +116,19 @@ impl Place {
     }
 }
 
-/// What a target holds of the journal.
+/// How much of the journal a target holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     /// Nothing.
     Empty,
     /// A part of a base.
     Loading(Loading),
-    /// What everything before this place comes to.
+    /// The result of the whole stream before this place.
     At(Place),
 }
 
 impl Standing {
-    /// Where it stands, or would with all of its base.
+    /// Returns the target's offset. While it loads a base, this is the base's offset.
     pub(crate) fn offset(&self) -> Offset {
         match self {
             Standing::Empty => Offset::ZERO,
@@ -141,17 +141,17 @@ impl Standing {
 /// The value of the position's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// Of which cluster the journal is.
+    /// The journal's cluster.
     pub(crate) cluster: ClusterId,
     /// The journal's name.
     pub(crate) journal: JournalName,
-    /// Where in it; at its beginning while a base is loaded.
+    /// The place in the journal. It is the journal's start while a base is loading.
     pub(crate) place: Place,
-    /// What may be done next.
+    /// The target's stage.
     pub(crate) stage: Stage,
-    /// What is left out, in words without spaces.
+    /// The filter's text, which has no spaces.
     pub(crate) filter: String,
-    /// The process that wrote it, at random.
+    /// The random id of the process that wrote the position.
     pub(crate) writer: u64,
 }
 
@@ -175,7 +175,7 @@ impl fmt::Display for Position {
 }
 
 impl Position {
-    /// Reads what [`Position`] prints; `None` for anything else.
+    /// Parses the text that [`Position`] prints. Returns `None` for any other value.
     pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(value).ok()?.split(' ');
         if words.next() != Some(HEAD) {
@@ -198,12 +198,12 @@ impl Position {
             filter: field("filter")?.to_owned(),
             writer: u64::from_str_radix(field("writer")?, 16).ok()?,
         };
-        // One text for one position: what reads otherwise is somebody else's.
+        // Each position has exactly one text. Any other spelling was written by another program.
         (found.to_string().as_bytes() == value).then_some(found)
     }
 }
 
-/// Why a target may not be followed into.
+/// Why a server is not a valid target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfollowable {
     /// It holds keys and no position.
@@ -215,21 +215,21 @@ pub enum Unfollowable {
     /// It holds functions and no position.
     #[error("it holds {0} function libraries and no position: use an empty server (FUNCTION FLUSH)")]
     HasFunctions(usize),
-    /// The key of the position is somebody's.
+    /// The position's key holds some other value.
     #[error("its key {0:?} is no position: name another one (--position-key)")]
     NotAPosition(String),
-    /// It was fed from elsewhere.
+    /// It was fed from another journal.
     #[error("it holds a position in {0}, and this is {1}")]
     OtherJournal(String, String),
-    /// It was fed with something else left out.
+    /// It was fed with another filter.
     #[error("it was fed with the filter {0}, and this is {1}: what was left out can't be had any more")]
     OtherFilter(String, String),
-    /// It was let go.
+    /// It was detached.
     #[error(
         "it was let go at {0}: its times to live are its own now, and it can't be followed into any more"
     )]
     LetGo(Offset),
-    /// It is being let go.
+    /// It is being detached.
     #[error("letting it go has begun, at {0}: run --let-go again")]
     LettingGo(Offset),
     /// An effect failed on it.
@@ -244,18 +244,18 @@ pub enum Unfollowable {
     /// It is a replica.
     #[error("it is a replica: name its master")]
     IsReplica,
-    /// It is a cluster.
+    /// It is part of a Redis Cluster.
     #[error("it is part of a Redis cluster, where a transaction can't hold all keys")]
     IsCluster,
-    /// There is nothing to let go.
+    /// It has no position, so it can't be detached.
     #[error("it holds no position: nothing was followed into it")]
     NoPosition,
 }
 
-/// Where to go on with a target that holds `stored`, when `own` (whose place does not matter) would be written to it.
+/// Returns where to resume a target that holds `stored`. `own` is the position that this process would write; its place is ignored.
 ///
 /// # Errors
-/// [`Unfollowable`].
+/// When the journal or the filter differs, or the target is detached, being detached or broken.
 pub(crate) fn resume(stored: &Position, own: &Position) -> Result<Standing, Unfollowable> {
     let journal = |p: &Position| format!("journal {} of cluster {}", p.journal, p.cluster);
     if journal(stored) != journal(own) {

@@ -1,4 +1,4 @@
-//! How far the target is, told in the log and to the journal every few seconds, and to monitoring when it asks. For people only.
+//! Reports the target's progress to the log and the journal every few seconds, and in the metrics on request. No decision depends on it.
 
 use super::position::Place;
 use crate::config::CATCH_UP_POLL_EVERY;
@@ -11,43 +11,43 @@ use redoubt_types::{Offset, WallTime};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often progress is told.
+/// How often progress is reported.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
-/// What was applied so far.
+/// The progress so far.
 #[derive(Clone, Copy, Debug, Default)]
 struct Applied {
     /// The target's position; `None` before it is known.
     offset: Option<Offset>,
-    /// When what was applied last was captured.
+    /// The capture time of the last applied transaction.
     captured: WallTime,
     commands: u64,
     has_caught_up: bool,
 }
 
 impl Applied {
-    /// The target's state as a replica, once its position is known.
+    /// Returns the target's state as a replica. It applies once the position is known.
     fn state(&self) -> &'static str {
         if self.has_caught_up { "online" } else { "sync" }
     }
 }
 
-/// Shared with the task that tells it.
+/// The progress, shared with the task that reports it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress(Arc<Mutex<Applied>>);
 
 impl Progress {
     fn lock(&self) -> MutexGuard<'_, Applied> {
-        // Numbers for people: after a panic they are still worth showing.
+        // These numbers are only displayed, so they are still useful after a panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The target was found at `place`.
+    /// Records that the target was found at `place`.
     pub(super) fn begins(&self, place: &Place) {
         self.lock().offset = Some(place.offset);
     }
 
-    /// It stands at `place` by now, after `commands` more.
+    /// Records that `commands` more commands have brought the target to `place`.
     pub(super) fn applied(&self, place: &Place, captured: WallTime, commands: usize) {
         let mut applied = self.lock();
         applied.offset = Some(place.offset);
@@ -56,7 +56,7 @@ impl Progress {
     }
 }
 
-/// What monitoring is told now.
+/// Builds the metrics page from the current progress.
 pub(super) async fn page(client: Client, progress: Progress, target: String) -> Page {
     let mut page = Page::of("redoubt_replay");
     let tail = metrics::tail(&mut page, &client).await;
@@ -88,7 +88,7 @@ async fn mark_online(env: Env, client: Client, progress: Progress) {
     }
 }
 
-/// Tells it for ever.
+/// Reports the progress periodically, for ever.
 pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: String, target: String) {
     let _marking = env.spawn(mark_online(env.clone(), client.clone(), progress.clone()));
     let mut told = Applied::default();
@@ -101,7 +101,7 @@ pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: Str
         };
         let tail = journal.position.tail;
         let bytes_behind = tail.since(offset).unwrap_or(0);
-        // Until something was applied nobody knows from when it is.
+        // The lag in seconds is unknown until a transaction has been applied.
         let known = bytes_behind > 0 && applied.captured != WallTime::default();
         let seconds_behind = known.then(|| env.wall().ms().saturating_sub(applied.captured.ms()) / 1000);
         if told.offset != applied.offset || bytes_behind > 0 {

@@ -1,8 +1,8 @@
-//! One connection to the target: what it is asked and told.
+//! One connection to the target, and the commands that are sent over it.
 //!
-//! Promises that nothing is sent to be queued before the server has said OK to MULTI, and that MULTI stands behind a WATCH of the
-//! position's key whose value was seen since. A server that refused MULTI (an ACL, for instance) and took what follows would
-//! apply a batch without its position. All three travel behind the EXEC before, so they cost no round trip.
+//! A batch is sent only after the server has replied OK to MULTI. Otherwise a server that refused MULTI, for example by an ACL, could apply
+//! a batch without its position. Each MULTI follows a WATCH of the position's key and a GET that checks its value. These three commands are
+//! pipelined after the previous EXEC, so they cost no round trip.
 
 use super::batch::{Batch, Outcome, judge, passes};
 use super::endpoint::Endpoint;
@@ -19,39 +19,39 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Connecting, and the answers to a small question, at most.
+/// The deadline for connecting, and for the replies to small requests.
 const ASK_DEADLINE: Duration = Duration::from_secs(20);
-/// A transaction at most. A large FLUSHALL takes a while. What is executed later all the same does no harm: it was sent behind a
-/// WATCH, and so were its successors.
+/// The deadline for one batch. A large FLUSHALL takes a while. A batch that is executed after the deadline does no harm, because it and its
+/// successors each follow a WATCH.
 const APPLY_DEADLINE: Duration = Duration::from_secs(120);
-/// A line to the target that is slower than this is taken for one that stands still.
+/// A connection that is slower than this counts as stalled.
 const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
-/// Read at once, bytes.
+/// The size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// How the connection is called in the server's CLIENT LIST.
+/// The connection's name in the server's CLIENT LIST.
 const NAME: &[u8] = b"redoubt-replay";
 
 /// What went wrong with the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TargetError {
-    /// The connection is gone, or never was. What was under way may have happened or not.
+    /// The connection broke or could not be made. Commands in flight may or may not have been executed.
     #[error("{0}")]
     Lost(String),
-    /// It can't, for now.
+    /// The server refuses for a temporary reason.
     #[error("{0}")]
     Later(String),
-    /// It refuses, and would again.
+    /// The server refuses, and would refuse a retry too.
     #[error("it answered {command} with: {error}")]
     Refused {
         /// The command's name.
         command: String,
-        /// What it said.
+        /// The server's error reply.
         error: String,
     },
 }
 
 impl TargetError {
-    /// The same, of what `command` says.
+    /// Returns the error with `command` as the name of the refused command.
     pub(super) fn about(self, command: &str) -> Self {
         match self {
             TargetError::Refused { error, .. } => TargetError::Refused {
@@ -63,20 +63,20 @@ impl TargetError {
     }
 }
 
-/// What the server says about itself.
+/// The state that the server reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct State {
-    /// What it is, such as `redis 7.4.1`.
+    /// Its product and version, such as `redis 7.4.1`.
     pub(super) server: String,
-    /// Keys by database.
+    /// The number of keys in each database.
     pub(super) keys: Vec<(Db, u64)>,
     pub(super) is_replica: bool,
     pub(super) is_cluster: bool,
-    /// It has a limit of memory, and drops keys at it.
+    /// Whether it evicts keys when it reaches a memory limit.
     pub(super) evicts: bool,
 }
 
-/// See the module's head.
+/// A connection to the target.
 pub(super) struct Target {
     env: Env,
     conn: Box<dyn Conn>,
@@ -84,7 +84,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Connects, and authenticates if the endpoint says as whom.
+    /// Connects, and authenticates if the endpoint has a password.
     pub(super) async fn open(
         env: &Env,
         net: &Arc<dyn Net>,
@@ -101,12 +101,12 @@ impl Target {
         if let Some(auth) = endpoint.auth() {
             target.call(&auth).await?;
         }
-        // For people; not every server lets everybody.
+        // The name only helps administrators, and some servers refuse the command. So ignore an error reply.
         target.ask(&[vec![b"CLIENT", b"SETNAME", NAME]]).await?;
         Ok(target)
     }
 
-    /// What decides whether it may be followed into.
+    /// Reads the state that decides whether the server is a valid target.
     pub(super) async fn state(&mut self) -> Result<State, TargetError> {
         let answer = self.call(&[b"INFO"]).await?;
         let info = parse_info(answer.as_bytes().unwrap_or_default());
@@ -123,7 +123,7 @@ impl Target {
         })
     }
 
-    /// How many function libraries it has; none where it knows no functions.
+    /// Returns the number of function libraries, or 0 if the server has no functions.
     pub(super) async fn functions(&mut self) -> Result<usize, TargetError> {
         let answers = self.ask(&[vec![b"FUNCTION", b"LIST"]]).await?;
         let libraries = answers.first().and_then(Value::as_array);
@@ -137,8 +137,8 @@ impl Target {
         Ok(value.as_bytes().map(<[u8]>::to_vec))
     }
 
-    /// Whether it reads serialized values of this version of the RDB format (H24). It is asked to restore under `key` what has no value,
-    /// which it tells only once the version was right; nothing is written in either case.
+    /// Whether the server can read serialized values of this RDB version (H24). The probe restores an empty dump under `key`. The server
+    /// complains about the missing value only if it accepts the version. Nothing is written in either case.
     pub(super) async fn reads(&mut self, key: &str, rdb_version: u32) -> Result<bool, TargetError> {
         let dump = empty_dump(rdb_version);
         let probe: Vec<&[u8]> = vec![b"RESTORE", key.as_bytes(), b"0", &dump, b"REPLACE"];
@@ -155,8 +155,8 @@ impl Target {
         self.call(&[b"MULTI"]).await.map(drop)
     }
 
-    /// Has `batch` executed, which ends with `value` being set under `key`, and begins the next transaction. Only behind
-    /// [`Target::multi`] or an outcome of [`Outcome::Applied`]; after any other, and any error, the connection is of no use.
+    /// Executes `batch`, which ends by setting `key` to `value`, and begins the next transaction. Call it only after [`Target::multi`] or
+    /// an outcome of [`Outcome::Applied`]. After any other outcome or an error, the connection is unusable.
     pub(super) async fn apply(
         &mut self,
         batch: &Batch,
@@ -208,7 +208,7 @@ impl Target {
         if let Some(error) = multi.as_error() {
             return Err(refused("MULTI", error));
         }
-        // Somebody else may have written it between EXEC and WATCH.
+        // Another client may have written the position between EXEC and WATCH.
         let unchanged = get.as_bytes() == Some(value.as_bytes());
         Ok(if unchanged {
             Outcome::Applied
@@ -217,7 +217,7 @@ impl Target {
         })
     }
 
-    /// Sends one command and returns its answer; an error is an error.
+    /// Sends one command and returns its reply. An error reply becomes an `Err`.
     pub(super) async fn call(&mut self, args: &[&[u8]]) -> Result<Value, TargetError> {
         let answers = self.ask(&[args.to_vec()]).await?;
         let answer = answers.into_iter().next().unwrap_or(Value::Null);
@@ -227,7 +227,7 @@ impl Target {
         }
     }
 
-    /// Sends some commands and returns the answers to all of them, errors among them.
+    /// Sends several commands and returns all their replies, including error replies.
     pub(super) async fn ask(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, TargetError> {
         let env = self.env.clone();
         let asked = async {
@@ -244,7 +244,7 @@ impl Target {
         answered.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?
     }
 
-    /// Sends commands as they are encoded, and returns the answers to all of them, errors among them.
+    /// Sends encoded commands and returns all their replies, including error replies.
     pub(super) async fn pipeline(
         &mut self,
         commands: &[u8],
@@ -259,7 +259,7 @@ impl Target {
             }
             Ok(all)
         };
-        // A large value over a slow line takes its time.
+        // A large value needs more time on a slow connection.
         let deadline = APPLY_DEADLINE + Duration::from_secs(commands.len() as u64 / BYTES_PER_SECOND_MIN);
         let answered = env.timeout(deadline, asked).await;
         answered.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?

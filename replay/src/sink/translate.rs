@@ -1,12 +1,12 @@
-//! What a group of the stream means for the target.
+//! Turns a transaction of the stream into commands for the target.
 //!
-//! Decides which commands are sent for a group, and in which database each; keeps the position's key out of harm: where the
-//! stream would carry it away or name it. Pure.
+//! It decides which commands are sent, and in which database. It also protects the position's key from commands that would move or name it.
+//! This module is pure.
 //!
-//! The position lives in database 0 under a name of its own, and the end of each transaction writes it there. So FLUSHALL and
-//! FLUSHDB need no care. SWAPDB of database 0 carries a copy into another database, where it would be a key that the master
-//! does not have: it is removed right behind the SWAPDB, in the same transaction. A command that *names* it would be of a key
-//! of the user's: replay stops before it, since one of the two must be called something else.
+//! The position has its own key in database 0, and every batch ends by writing it. So FLUSHALL and FLUSHDB need no special handling. A
+//! SWAPDB of database 0 moves the key to another database, where the master has no such key. So a DEL follows the SWAPDB in the same batch.
+//! A command that *names* the key refers to a user's key of the same name. The replay stops before that command, because one of the two
+//! keys must be renamed.
 
 use super::base::BaseError;
 use super::dumped::RestoredHash;
@@ -25,24 +25,24 @@ use std::sync::Arc;
 
 /// The database of the position's key.
 pub(super) const POSITION_DB: Db = Db::new(0);
-/// Bytes of a command's name that are told to people at most.
+/// The most bytes of a command's name that a message shows.
 const NAME_BYTES_MAX: usize = 32;
 
 /// One command for the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Effect {
-    /// Its name, for people.
+    /// Its name, for messages.
     pub(super) name: String,
-    /// The database in which it is to be executed.
+    /// The database in which it must be executed.
     pub(super) db: Db,
-    /// All of it.
+    /// The encoded command.
     pub(super) bytes: Bytes,
 }
 
-/// Why a group can't be applied to the target.
+/// Why a transaction can't be applied to the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TranslateError {
-    /// It names the position's key.
+    /// A command names the position's key.
     #[error(
         "{command} before {at} names {key:?}, which is the position's key: rename that on the target, and say \
          --position-key NEWNAME"
@@ -50,20 +50,20 @@ pub enum TranslateError {
     NamesThePosition {
         /// The command's name.
         command: String,
-        /// The group's end.
+        /// The end of the transaction.
         at: Offset,
-        /// The name.
+        /// The position's key.
         key: String,
     },
-    /// It moves keys between databases of which one is left out.
+    /// A command moves keys between an included and an excluded database.
     #[error("{command} before {at} moves keys between databases of which one is left out by --only-db")]
     AcrossTheFilter {
         /// The command's name.
         command: String,
-        /// The group's end.
+        /// The end of the transaction.
         at: Offset,
     },
-    /// What it writes to a key that is in depends on one that is left out.
+    /// An included key's new value depends on an excluded key.
     #[error(
         "{command} before {at} makes a key that is in by --only-prefix of one that is not, which the target lacks. Have that one in, too, \
          or begin anew behind it: `redoubt compact`, then on an empty server"
@@ -71,41 +71,41 @@ pub enum TranslateError {
     DependsOnWhatIsOut {
         /// The command's name.
         command: String,
-        /// The group's end.
+        /// The end of the transaction.
         at: Offset,
     },
-    /// Nobody says which of its arguments are keys.
+    /// The target does not say which arguments of a command are keys.
     #[error(
         "{command} before {at} can't be applied with --only-prefix: the target does not tell which of its arguments are keys"
     )]
     UnknownKeys {
         /// The command's name.
         command: String,
-        /// The group's end.
+        /// The end of the transaction.
         at: Offset,
     },
-    /// Its times can't be deferred.
+    /// A command's expiry times can't be deferred.
     #[error("{command} before {at} can't be applied: {why}")]
     Expiry {
         /// The command's name.
         command: String,
-        /// The group's end.
+        /// The end of the transaction.
         at: Offset,
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// Its arguments make no sense.
+    /// A command's arguments are malformed.
     #[error("{command} before {at} can't be read")]
     Unreadable {
         /// The command's name.
         command: String,
-        /// The group's end.
+        /// The end of the transaction.
         at: Offset,
     },
 }
 
 impl TranslateError {
-    /// The times of `command`, before `at`, can't be deferred.
+    /// Creates the error for a `command` whose expiry times can't be deferred. Its transaction ends at `at`.
     pub(super) fn expiry(command: &[u8], at: Offset, why: ExpiryError) -> Self {
         TranslateError::Expiry {
             command: shown(command),
@@ -115,32 +115,32 @@ impl TranslateError {
     }
 }
 
-/// See the module's head.
+/// Turns the stream's transactions and a base's items into commands for the target.
 #[derive(Clone, Debug)]
 pub(super) struct Translator {
     pub(super) position_key: String,
     pub(super) filter: Filter,
-    /// What the target says of its commands; asked for only where keys are left out.
+    /// The target's key specifications. They are requested only if the filter has key prefixes.
     pub(super) keys: Arc<Keys>,
 }
 
-/// A command's name as people see it: never a key or a value, and cut.
+/// Returns a command's name for messages, escaped and shortened. Messages never show a key or a value.
 fn shown(name: &[u8]) -> String {
     let cut = &name[..name.len().min(NAME_BYTES_MAX)];
     cut.escape_ascii().to_string().to_ascii_uppercase()
 }
 
 impl Translator {
-    /// The commands that bring the target from before `group` to behind it, in order.
+    /// Returns the commands that apply `group` to the target, in order.
     ///
     /// # Errors
-    /// [`TranslateError`]: nothing of the group may be applied, and nothing behind it.
+    /// When a command can't be translated. No part of this transaction or any later one may then be applied.
     pub(super) fn group(&self, group: &Group) -> Result<Vec<Effect>, TranslateError> {
         let mut effects = Vec::new();
         let mut db = group.db;
         for command in commands(&group.bytes) {
             let at = group.end.offset;
-            // The splitter has seen whole, well-formed commands: an error here is a bug, and an error all the same.
+            // The splitter has already checked these commands, so an error here is a bug. Return it anyway.
             let command = command.map_err(|_| TranslateError::Unreadable {
                 command: "a command".to_owned(),
                 at,
@@ -229,7 +229,8 @@ impl Translator {
         Ok(())
     }
 
-    /// A hash that a client restored, field by field: within the serialized value their times can't be deferred.
+    /// Adds the commands that create a restored hash field by field. The fields' expiry times can't be deferred inside the serialized
+    /// value.
     fn taken_apart(
         &self,
         hash: &RestoredHash<'_>,
@@ -240,7 +241,7 @@ impl Translator {
             command: "RESTORE".to_owned(),
             at,
         };
-        // The master took it, so there was none, or it was to be replaced.
+        // The master accepted the RESTORE, so the key was either absent or replaced.
         out.push(effect(&[b"DEL", hash.key], hash.db));
         let (mut reader, mut made) = (RdbReader::new(), Err(BaseError::Translate(unreadable())));
         let read = reader.feed_items(&hash.rdb(), |item| {
@@ -255,7 +256,7 @@ impl Translator {
         }
     }
 
-    /// What of `command` is left of the keys that are in.
+    /// Returns `command` without the keys that the filter excludes.
     fn narrowed<'a>(&self, command: &Command<'a>, at: Offset) -> Result<Narrowed<'a>, TranslateError> {
         if self.filter.prefixes.is_empty() {
             return Ok(Narrowed::Whole);
@@ -281,7 +282,7 @@ impl Translator {
     }
 }
 
-/// The command `args` in `db`.
+/// Encodes the command `args` as an effect in `db`.
 pub(super) fn effect(args: &[&[u8]], db: Db) -> Effect {
     let mut out = BytesMut::new();
     encode_command(args, &mut out);
@@ -301,7 +302,7 @@ fn db_of(command: &Command<'_>, index: usize, at: Offset) -> Result<Db, Translat
         })
 }
 
-/// The database that `MOVE key db` or `COPY source destination … DB db …` writes to beside the selected one.
+/// Returns the destination database of `MOVE key db` or `COPY source destination … DB db …`.
 fn other_db(command: &Command<'_>, at: Offset) -> Result<Option<Db>, TranslateError> {
     if command.is("MOVE") {
         return db_of(command, 2, at).map(Some);
@@ -326,7 +327,7 @@ mod tests {
 
     const KEY: &str = "redoubt:position";
 
-    /// What the stream `commands` means, as `db command`.
+    /// Translates `stream`, and returns each effect as `db command`.
     fn of(filter: Filter, stream: &[&str]) -> Result<Vec<String>, TranslateError> {
         let mut bytes = BytesMut::new();
         for command in stream {
@@ -499,7 +500,7 @@ mod tests {
 
     #[test]
     fn h20_a_restored_hash_whose_fields_expire_is_given_field_by_field() {
-        // As Redis 7.4 has it: the earliest time, then per field how much later plus one, or 0 for never.
+        // The format of Redis 7.4: the earliest expiry time, then for each field its distance from that time plus one, or 0 for no expiry.
         let dump = b"\x18\xe8\x03\0\0\0\0\0\0\x02\x01\x01a\x011\0\x01b\x012\x0c\0checksum";
         let group = |args: &[&[u8]]| {
             let mut bytes = BytesMut::new();

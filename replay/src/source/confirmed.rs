@@ -1,21 +1,20 @@
-//! Where the journal certainly stands (H8).
+//! Gets the journal's position as a quorum confirms it (H8).
 //!
-//! Promises a position that a quorum vouched for after it was asked, however long that takes. A node that
-//! restarts may know less than what was served before: to a replica that is ahead of such a node, an answer
-//! from the node's own view would be a full resync, and a rolling restart a storm of them.
+//! The quorum confirms the position after the request, however long that takes. A restarted node may know less than was already served. If
+//! its view were used, a replica that is ahead of it would get a full resync, and a rolling restart would cause many of them.
 
 use crate::config::{CONFIRM_DEADLINE, CONFIRM_PAUSE};
 use redoubt_client::{Client, ClientError, Description};
 use redoubt_env::{Env, planted};
 
-/// Asks until a quorum has confirmed. Waits for ever if none does: the caller decides how long that is of use.
+/// Asks until a quorum confirms the position. It may wait for ever, so the caller must set its own deadline.
 pub(crate) async fn confirmed(env: &Env, client: &Client, endpoints: &[String]) -> Description {
     let mut told = String::new();
     loop {
         match describe(client, endpoints).await {
             Ok(description) => return description,
             Err(e) => {
-                // Once per reason, not once per attempt.
+                // Log once per reason, not once per attempt.
                 let text = e.to_string();
                 if text != told {
                     let gone = match e {

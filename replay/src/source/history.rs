@@ -1,4 +1,4 @@
-//! What the stream says of a place in it: its offset, chain, groups, database; read from the journal's own bytes.
+//! Computes the offset, chain, transaction count and database at a point in the stream, by reading the journal's bytes.
 
 use crate::config::JOURNAL_SILENCE_MAX;
 use redoubt_client::{Client, TailError, TailEvent};
@@ -6,19 +6,19 @@ use redoubt_env::{Elapsed, Env};
 use redoubt_resp::stream::{StreamError, StreamScanner};
 use redoubt_types::{Base, Chain, Db, Offset, Txid, WallTime};
 
-/// Where the stream stands at an offset.
+/// The state of the stream at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Standpoint {
     pub(crate) at: Offset,
     pub(crate) chain: Chain,
     pub(crate) groups: u64,
     pub(crate) db: Db,
-    /// The newest time that an entry before it was stamped with.
+    /// The latest capture time of any earlier entry.
     pub(crate) captured: WallTime,
 }
 
 impl Standpoint {
-    /// Of a base, or of the journal's very beginning.
+    /// Returns the state at `base`, or at the journal's start if there is no base.
     pub(crate) fn of(base: Option<&Base>) -> Self {
         match base {
             None => Standpoint {
@@ -39,29 +39,29 @@ impl Standpoint {
     }
 }
 
-/// Why a place can't be stood at.
+/// Why a point in the stream can't be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// No node gives the stream.
+    /// No node can serve the stream.
     #[error("the journal can't be read: {0}")]
     Tail(#[from] TailError),
-    /// No node gave anything for long.
+    /// The nodes were silent for too long.
     #[error("the journal gave nothing: {0}")]
     Silent(#[from] Elapsed),
-    /// What came is no replication stream.
+    /// The bytes are not a replication stream.
     #[error("the journal's stream can't be read: {0}")]
     Stream(#[from] StreamError),
-    /// The stream does not continue what the base says.
+    /// The stream does not continue the base's chain.
     #[error("the journal's chain behind {at} is {found}, and {expected} by the base")]
     Chain {
-        /// Where.
+        /// The offset at which the chains were compared.
         at: Offset,
-        /// The stream's own.
+        /// The stream's chain.
         found: Chain,
-        /// The base's, extended.
+        /// The base's chain, extended to `at`.
         expected: Chain,
     },
-    /// No group ends there.
+    /// No transaction ends at this offset.
     #[error("offset {0} is within a transaction")]
     Within(Offset),
     /// The stream ends too early.
@@ -69,22 +69,22 @@ pub enum HistoryError {
     Short(Offset),
 }
 
-/// A place in the stream, as people name it.
+/// A point in the stream, as a user names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
     /// The tail that a quorum confirms.
     Tail,
-    /// The last group that ends at or before this offset.
+    /// The last transaction that ends at or before this offset.
     Offset(Offset),
-    /// This group.
+    /// The transaction with this txid.
     Txid(Txid),
-    /// The last group before the first one that was stamped later than this. Stamps are the writers' wall clocks; where one went back,
-    /// what is behind counts as no earlier than what is before.
+    /// The last transaction before the first one that was captured after this time. Capture times come from the writers' wall clocks. If a
+    /// clock went back, an entry counts as no earlier than its predecessors.
     Time(WallTime),
 }
 
 impl Moment {
-    /// Whether the group that ends at `end`, in an entry stamped `captured`, is still before or at it; `groups` ended up to there.
+    /// Whether a transaction is at or before this moment. It ends at `end`, has the txid `groups`, and was captured at `captured`.
     fn reaches(self, end: Offset, groups: u64, captured: WallTime) -> bool {
         match self {
             Moment::Tail => true,
@@ -94,16 +94,16 @@ impl Moment {
         }
     }
 
-    /// Whether a walk to it may begin at `from`.
+    /// Whether this moment is at or after `from`, so that a search can start there.
     pub(crate) fn is_behind(self, from: &Standpoint) -> bool {
         self.reaches(from.at, from.groups, from.captured)
     }
 }
 
-/// Walks from `from` to `goal` over the journal's bytes.
+/// Reads the stream from `from` to `goal`, and returns the state at `goal`.
 ///
 /// # Errors
-/// [`HistoryError`].
+/// When the stream can't be read or does not continue `from`, or no transaction ends at `goal`.
 pub(crate) async fn walk(
     env: &Env,
     client: &Client,
@@ -118,10 +118,11 @@ pub(crate) async fn walk(
     }
 }
 
-/// Walks from `from` to the last group end that `moment` reaches, up to `tail` at most, which is committed.
+/// Reads the stream from `from`, and returns the state after the last transaction at or before `moment`. It stops at `tail`, which must be
+/// committed.
 ///
 /// # Errors
-/// [`HistoryError`].
+/// When the stream can't be read or does not continue `from`.
 pub(crate) async fn find(
     env: &Env,
     client: &Client,
@@ -132,7 +133,7 @@ pub(crate) async fn find(
     if from.at >= tail {
         return Ok(from);
     }
-    // Where the last group ended, and how far the bytes were followed.
+    // `here` is the end of the last transaction. `chain` and `at` track all bytes read.
     let (mut here, mut chain, mut at) = (from, from.chain, from.at);
     let mut scanner = StreamScanner::with_db(from.db);
     let mut tailer = client.tail(from.at, true);
@@ -166,7 +167,7 @@ pub(crate) async fn find(
         chain = chain.extend(&entry.bytes[from..]);
         at = at.advance(entry.bytes.len() as u64);
         if chain != entry.chain_end {
-            // The tail's chain is right by itself; the base's may not be what leads to it.
+            // The tail has verified its own chain, so the base's chain may be wrong.
             return Err(HistoryError::Chain {
                 at,
                 found: entry.chain_end,

@@ -1,4 +1,4 @@
-//! The journal's side: where it certainly stands, what its stream is at a place in it, and which of its bytes a link may be sent.
+//! Reads the journal: its confirmed position, the stream's state at an offset, and the bytes that a link may send.
 
 mod confirmed;
 mod history;

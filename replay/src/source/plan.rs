@@ -1,14 +1,12 @@
-//! What a link may be sent: the pure core behind H15.
+//! Decides which bytes a link may send, and when it must close. This is the pure core of H15.
 //!
-//! Decides, event by event, which bytes of the journal go to a replica and when its link must be closed. A
-//! link is bound to the replid that its PSYNC was answered with. Promises: bytes go out in order, without a
-//! gap, from the offset answered on; none at or past the end of that replid goes out; the link is to be closed
-//! as soon as that end is known and reached, also when the successor never wrote a byte. Knows no socket, task
-//! or clock, and not where the events come from.
+//! A link is bound to the replid in the reply to its PSYNC. It sends bytes in order and without a gap, from the offset in that reply. It
+//! sends no byte at or past the end of that replid. It must close as soon as that end is known and reached, even if the successor never
+//! wrote a byte. This module knows no socket, task or clock, nor where the events come from.
 //!
-//! Why closing matters: a replica fed under X across N, where Y began, and then promoted keeps X as its second
-//! id up to its own end. It would claim that X went on past N, and answer `PSYNC Y` with a full resync. A
-//! closed replica asks `PSYNC X N+1`, takes `+CONTINUE Y`, and both of its ids end where they should.
+//! Suppose that the link stayed open. A replica is fed under replid X past offset N, where Y began, and is then promoted. It keeps X as its
+//! second id up to its own end. So it claims that X continued past N, and answers `PSYNC Y` with a full resync. If the link closes at N,
+//! the replica asks `PSYNC X N+1` and gets `+CONTINUE Y`. Both of its ids then end at the right offsets.
 
 use bytes::Bytes;
 use redoubt_env::planted;
@@ -17,15 +15,15 @@ use redoubt_types::{Lineage, LineageStep, Offset, ReplId};
 /// What to do with a link after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Go on with the next event.
+    /// Continue with the next event.
     GoOn,
-    /// All bytes of the link's replid were passed on and it has a successor: close.
+    /// All bytes of the link's replid are sent, and the replid has a successor. Close the link.
     Ended(LineageStep),
-    /// The link's limit is reached: keep it open and send nothing more.
+    /// The link has reached its limit. Keep it open and send nothing more.
     Rest,
 }
 
-/// The journal and the link disagree: the link must be closed, and nothing more may be sent.
+/// A contradiction between the journal and the link. The link must close and send nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PlanError {
     /// An entry does not begin where the last one ended.
@@ -33,11 +31,10 @@ pub(crate) enum PlanError {
     Gap {
         /// Where the entry begins.
         start: Offset,
-        /// Where the link stands.
+        /// The link's position.
         position: Offset,
     },
-    /// An entry was written under a replid that did not exist when the link was answered, and no change of
-    /// lineage was told ahead of it.
+    /// An entry has a replid that did not exist at the reply to PSYNC, and no lineage change announced it.
     #[error("an entry at {start} was written under {replid}, which the link does not know")]
     UnknownReplid {
         /// Where the entry begins.
@@ -45,34 +42,34 @@ pub(crate) enum PlanError {
         /// The replid that it names.
         replid: ReplId,
     },
-    /// A change of lineage was told behind bytes that it should have preceded.
+    /// A lineage change arrived after bytes that it should have preceded.
     #[error("replid {replid} begins at {from}, but the link was fed up to {position} already")]
     LateStep {
         /// The new replid.
         replid: ReplId,
         /// Where it begins.
         from: Offset,
-        /// Where the link stands.
+        /// The link's position.
         position: Offset,
     },
 }
 
-/// The state of one link's feeding.
+/// The state of one link's stream.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkPlan {
-    /// The lineage that the PSYNC was answered from; its last replid is the link's.
+    /// The lineage at the reply to PSYNC. Its last replid is the link's.
     answered: Lineage,
-    /// The replid's successor, once one is known: no byte from its `from` on may be sent.
+    /// The replid's successor, once it is known. No byte at or after its `from` may be sent.
     successor: Option<LineageStep>,
-    /// No byte from here on is to be sent, whatever the journal holds.
+    /// No byte at or after this offset may be sent, whatever the journal holds.
     limit: Option<Offset>,
-    /// End of what was passed on.
+    /// The end of the bytes passed on.
     position: Offset,
 }
 
 impl LinkPlan {
-    /// A link that was answered with `answered`'s newest replid and holds everything before `from`. With a
-    /// `limit` it is fed up to there and then rests.
+    /// Creates the plan for a link under the newest replid of `answered`, whose replica has everything before `from`. With a `limit`, the
+    /// link is fed up to that offset and then idles.
     pub(crate) fn new(answered: Lineage, from: Offset, limit: Option<Offset>) -> Self {
         LinkPlan {
             answered,
@@ -82,22 +79,21 @@ impl LinkPlan {
         }
     }
 
-    /// The replid that the link was answered with.
+    /// Returns the link's replid.
     pub(crate) fn replid(&self) -> ReplId {
         self.answered.last().replid
     }
 
-    /// End of what was passed on, the link's `from` at first.
+    /// Returns the end of the bytes passed on. It starts at `from`.
     pub(crate) fn position(&self) -> Offset {
         self.position
     }
 
-    /// Learns a whole lineage, as a tail's start names it. It may be newer than what the PSYNC was answered
-    /// from: a promotion can fall between the two. It may be older, too, on a node that lags; then it says
-    /// nothing.
+    /// Learns the whole lineage from a tail's start. It may be newer than the reply to PSYNC, because a promotion can happen in between. On
+    /// a lagging node it may be older, and then it changes nothing.
     ///
     /// # Errors
-    /// [`PlanError::LateStep`].
+    /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn learn(&mut self, lineage: &Lineage) -> Result<Verdict, PlanError> {
         let mine = self.replid();
         let successor = lineage.steps().skip_while(|s| s.replid != mine).nth(1).copied();
@@ -107,13 +103,13 @@ impl LinkPlan {
         }
     }
 
-    /// Learns one change of lineage. Steps that the answer already knew say nothing.
+    /// Learns one lineage change. A step that was known at the reply to PSYNC changes nothing.
     ///
     /// # Errors
-    /// [`PlanError::LateStep`].
+    /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn step(&mut self, step: &LineageStep) -> Result<Verdict, PlanError> {
         if !planted::on("h15_link_outlives_replid") && !self.knows(&step.replid) {
-            // The nearest successor ends the replid; `from`s never go down, so a later one changes nothing.
+            // The nearest successor ends the replid. Steps never go backwards, so a later step changes nothing.
             let nearer = self.successor.is_none_or(|s| step.from < s.from);
             if nearer {
                 self.successor = Some(*step);
@@ -122,10 +118,10 @@ impl LinkPlan {
         self.verdict()
     }
 
-    /// Takes an entry and returns what of it is to be sent, possibly nothing.
+    /// Returns the part of an entry that may be sent, which can be empty.
     ///
     /// # Errors
-    /// [`PlanError`]; nothing of the entry may be sent then.
+    /// When the entry does not begin at the link's position, or has an unknown replid. No part of it may then be sent.
     pub(crate) fn entry(
         &mut self,
         start: Offset,
@@ -144,7 +140,7 @@ impl LinkPlan {
         {
             bytes.truncate(room as usize);
         }
-        // Checked behind the cut: what lies past the end is not for this link, so its replid may be unknown.
+        // Check after the truncation. Bytes past the end are not for this link, so their replid may be unknown.
         if !bytes.is_empty() && !self.knows(&replid) && !planted::on("h15_link_outlives_replid") {
             return Err(PlanError::UnknownReplid { start, replid });
         }
@@ -152,10 +148,10 @@ impl LinkPlan {
         Ok(bytes)
     }
 
-    /// What to do with the link as it stands.
+    /// Returns what to do with the link now.
     ///
     /// # Errors
-    /// [`PlanError::LateStep`] when more was sent than should have been.
+    /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
     pub(crate) fn verdict(&self) -> Result<Verdict, PlanError> {
         if let Some(step) = self.successor {
             if self.position > step.from {
@@ -176,7 +172,7 @@ impl LinkPlan {
         }
     }
 
-    /// The nearest offset at which the link stops, if one is known.
+    /// Returns the nearest offset at which the link stops, if one is known.
     fn end(&self) -> Option<Offset> {
         let successor = self.successor.map(|s| s.from);
         match (successor, self.limit) {

@@ -1,4 +1,4 @@
-//! The promises of [`LinkPlan`], over random lineages and cuts.
+//! Tests the guarantees of [`LinkPlan`] over random lineages and entry boundaries.
 
 use super::plan::{LinkPlan, PlanError, Verdict};
 use bytes::Bytes;
@@ -21,21 +21,21 @@ fn lineage(steps: &[LineageStep]) -> Lineage {
     Lineage::from_steps(steps).unwrap()
 }
 
-/// What a tail delivers.
+/// An event that a tail delivers.
 #[derive(Clone, Debug)]
 enum Event {
     Entry(Offset, Bytes, ReplId),
     Step(LineageStep),
 }
 
-/// A history, a link's answer somewhere in it, and what its tail knew when it began.
+/// A history, the point in it at which a link's PSYNC was answered, and the lineage that the link's tail started with.
 #[derive(Clone, Debug)]
 struct Case {
     stream: Vec<u8>,
     steps: Vec<LineageStep>,
-    /// Steps that the answer knew.
+    /// The number of steps known at the reply to PSYNC.
     answered: usize,
-    /// Steps in the lineage that the tail began with; may be fewer (a node that lags) or more.
+    /// The number of steps that the tail started with. It may be lower (on a lagging node) or higher.
     at_start: usize,
     from: u64,
     events: Vec<Event>,
@@ -68,7 +68,7 @@ prop_compose! {
         let stream: Vec<u8> = (0..total).map(|i| (i * 7 + i / 251) as u8).collect();
         let answered = 1 + answered.index(steps.len());
         let at_start = 1 + at_start.index(steps.len());
-        // The answer was given against some tail of its newest replid, and the replica held at most that.
+        // PSYNC was answered at some tail of the newest replid, and the replica was not ahead of that tail.
         let end = steps.get(answered).map_or(total, |s| s.from.get());
         let from = within.index(end as usize + 1) as u64;
         let mut events = Vec::new();
@@ -93,7 +93,7 @@ prop_compose! {
     }
 }
 
-/// Feeds the events as a link does; returns what was passed on and how it ended.
+/// Feeds the events as a link does. Returns the bytes passed on and the last verdict.
 fn run(case: &Case, limit: Option<Offset>) -> (Vec<u8>, Verdict) {
     let mut plan = LinkPlan::new(
         lineage(&case.steps[..case.answered]),
@@ -145,7 +145,7 @@ proptest! {
 
     #[test]
     fn h15_a_replica_follows_all_promotions_by_reconnecting(case in cases()) {
-        // Each link is answered with the newest replid of some moment; chained, they give the whole stream.
+        // Each link has the newest replid of its moment. Together, the links deliver the whole stream.
         let (mut at, mut got) = (case.from, Vec::new());
         for answered in case.answered..=case.steps.len() {
             let events = case.events.iter().filter_map(|e| match e {
@@ -167,7 +167,7 @@ proptest! {
 
 #[test]
 fn h15_a_promotion_between_answer_and_tail_ends_the_link_where_it_fell() {
-    // Answered under replid 1 at offset 10; when the tail began, 2 and 3 existed, 2 without a byte.
+    // PSYNC is answered under replid 1 at offset 10. When the tail starts, 2 and 3 exist, and 2 has no bytes.
     let mut plan = LinkPlan::new(lineage(&[step(0, 0), step(1, 4)]), Offset::new(10), None);
     let newer = lineage(&[step(0, 0), step(1, 4), step(2, 12), step(3, 12)]);
     assert_eq!(plan.learn(&newer), Ok(Verdict::GoOn));

@@ -5,7 +5,7 @@ fn text(text: &str) -> Value {
     Value::Bulk(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-/// `[a b 1]` as an array, numbers as such.
+/// Parses words such as `[ a b 1 ]` into arrays, strings and integers.
 fn value(words: &mut std::str::SplitWhitespace<'_>) -> Vec<Value> {
     let mut all = Vec::new();
     while let Some(word) = words.next() {
@@ -38,7 +38,7 @@ fn specification(flags: &str, begin: &str, find: &str) -> String {
     )
 }
 
-/// Some of what Redis 7.0 says.
+/// Returns some of the key specifications of Redis 7.0.
 pub(in super::super) fn keys() -> Keys {
     const ONE: &str = "lastkey 0 keystep 1 limit 0";
     const REST: &str = "lastkey -1 keystep 1 limit 0";

@@ -1,10 +1,10 @@
-//! What clients send: where each command ends, and its *head*, which is enough to decide about it.
+//! Finds where each client command ends, and extracts its *head*: the first arguments, which suffice to decide about the command.
 //!
-//! Decides boundaries exactly where Redis sees them (multibulk and inline commands, empty lines, `*0`, `*-1`),
-//! and is stricter where Redis is lax (a bulk's trailing CR LF, the LF of a header): whatever could be read in
-//! two ways is refused, so that nothing passes the proxy in another shape than the server sees. Promises the
-//! same heads and bodies for any cutting of the input. Never holds more than [`REQUEST_HOLD_BYTES_MAX`] and
-//! one line; larger commands stream through. Knows no command by name and decides nothing about any.
+//! It finds boundaries exactly where Redis does (multibulk and inline commands, empty lines, `*0`, `*-1`). It is stricter than Redis about
+//! a bulk's trailing CR LF and a header's LF. It refuses ambiguous input, so the proxy and the server never read a request differently.
+//!
+//! Heads and bodies are the same however the input is split. It buffers at most [`REQUEST_HOLD_BYTES_MAX`] and one line, and streams larger
+//! commands. It knows no command by name.
 
 mod inline;
 
@@ -18,25 +18,25 @@ use redoubt_types::limits::{
     REQUEST_HOLD_BYTES_MAX, RESP_ELEMENTS_MAX,
 };
 
-/// Why a client's bytes can't be read on. The texts are Redis' own: answer `-ERR <text>` and close.
+/// A protocol error in a client's input. The texts are Redis' own: reply `-ERR <text>` and close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The number of arguments is no plain number or above [`RESP_ELEMENTS_MAX`].
+    /// The number of arguments is not a plain number, or exceeds [`RESP_ELEMENTS_MAX`].
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
-    /// An argument's length is no plain number or above [`BULK_BYTES_MAX`], or the argument does not end there.
+    /// An argument's length is not a plain number, exceeds [`BULK_BYTES_MAX`], or does not match the argument.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulkLength,
     /// An argument does not begin with `$`.
     #[error("Protocol error: expected '$', got '{}'", .0.escape_ascii())]
     ExpectedDollar(u8),
-    /// The line with the number of arguments does not end.
+    /// The line with the number of arguments is too long.
     #[error("Protocol error: too big mbulk count string")]
     TooBigCount,
-    /// The line with an argument's length does not end.
+    /// The line with an argument's length is too long.
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
-    /// An inline command does not end.
+    /// An inline command is too long.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
     /// The quotes of an inline command don't match.
@@ -44,21 +44,20 @@ pub enum RequestError {
     UnbalancedQuotes,
 }
 
-/// What is known of a command before it is passed on.
+/// The part of a command that is known before it is forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHead {
-    /// The name and first arguments, in the case they were sent in: at most [`REQUEST_HEAD_ARGS_MAX`], each
-    /// cut to [`REQUEST_HEAD_ARG_BYTES_MAX`]. Of a command larger than [`REQUEST_HOLD_BYTES_MAX`] only those
-    /// that end within its first so many bytes, so there may be fewer than
-    /// [`RequestHead::arg_count`] promises: see [`RequestHead::is_partial`].
+    /// The name and the first arguments, in their original case. There are at most [`REQUEST_HEAD_ARGS_MAX`], each truncated to
+    /// [`REQUEST_HEAD_ARG_BYTES_MAX`]. Only arguments that end within the first [`REQUEST_HOLD_BYTES_MAX`] of the command are included, so
+    /// there may be fewer than [`RequestHead::arg_count`] suggests: see [`RequestHead::is_partial`].
     pub args: Vec<Bytes>,
-    /// How many arguments the command has, its name included; at least 1.
+    /// The number of arguments including the name, so at least 1.
     pub arg_count: usize,
 }
 
 impl RequestHead {
-    /// All of the command that is in `bytes`, the body of one that came in one piece: every argument, none of them cut.
-    /// `None` when that is no whole command.
+    /// Parses all arguments of a command that arrived in one piece, without truncating any. Returns `None` if `bytes` is not a whole
+    /// command.
     pub fn whole(bytes: &Bytes) -> Option<Self> {
         let args = if bytes.first() == Some(&b'*') {
             let (count, mut at) = whole_header(b'*', bytes)?;
@@ -80,18 +79,18 @@ impl RequestHead {
         (arg_count > 0).then_some(RequestHead { args, arg_count })
     }
 
-    /// Whether arguments that would have been shown lie too far behind in a large command. What has to be
-    /// decided by them should be refused.
+    /// Whether the head lacks arguments because they lie too far into a large command. A caller that needs them for a decision should
+    /// refuse the command.
     pub fn is_partial(&self) -> bool {
         self.args.len() < self.arg_count.min(REQUEST_HEAD_ARGS_MAX)
     }
 
-    /// The command's name, in the case it was sent in. Empty if it is longer than [`REQUEST_HOLD_BYTES_MAX`]: no command's is.
+    /// Returns the command's name in its original case. It is empty if it exceeds [`REQUEST_HOLD_BYTES_MAX`], which no real name does.
     pub fn name(&self) -> &[u8] {
         self.arg(0)
     }
 
-    /// Argument `i` (0 is the name) as far as it is shown; empty if it is not.
+    /// Returns the head's part of argument `i` (0 is the name), or an empty slice if the head lacks it.
     pub fn arg(&self, i: usize) -> &[u8] {
         self.args.get(i).map_or(&[], |arg| arg)
     }
@@ -113,12 +112,12 @@ pub enum RequestEvent {
     Body {
         /// The bytes; never empty.
         bytes: Bytes,
-        /// Whether the command ends with them. A command of up to [`REQUEST_HOLD_BYTES_MAX`] comes in one piece.
+        /// Whether the command ends with these bytes. A command of up to [`REQUEST_HOLD_BYTES_MAX`] comes in one piece.
         last: bool,
     },
 }
 
-/// Where an argument lies, from the command's first byte.
+/// An argument's position, relative to the command's first byte.
 #[derive(Clone, Copy, Debug, Default)]
 struct Span {
     start: usize,
@@ -131,15 +130,15 @@ pub struct RequestScanner {
     phase: Phase,
     /// A body piece that follows the head just returned.
     pending: Option<(Bytes, bool)>,
-    /// Index of the next header in the input; beyond its end while an argument is incomplete.
+    /// The index of the next header in the input. It lies beyond the input while an argument is incomplete.
     next_at: usize,
-    /// Whether the two bytes before `next_at` are an argument's CR LF that was not seen yet.
+    /// Whether the two bytes before `next_at` are an argument's CR LF that is not yet checked.
     trailer_due: bool,
     args_left: u64,
     arg_count: usize,
     spans: [Span; REQUEST_HEAD_ARGS_MAX],
     span_count: usize,
-    /// Up to where the input was searched for a line's end without finding it.
+    /// The index up to which the input was searched in vain for a line's end.
     searched: usize,
 }
 
@@ -156,23 +155,23 @@ enum Phase {
 }
 
 impl RequestScanner {
-    /// A scanner at the beginning of a connection.
+    /// Creates a scanner for the start of a connection.
     pub fn new() -> Self {
         RequestScanner::default()
     }
 
-    /// Whether the last event ended a command: nothing of the next one was returned yet.
+    /// Whether the last event ended a command, so that no part of the next command was returned yet.
     pub fn at_boundary(&self) -> bool {
         matches!(self.phase, Phase::Start | Phase::Holding) && self.pending.is_none()
     }
 
-    /// Whether the head that was just returned is that of a multibulk command whose bytes are all there: the next event
-    /// is its one [`RequestEvent::Body`].
+    /// Whether the head that was just returned belongs to a complete multibulk command. The next event is then its only
+    /// [`RequestEvent::Body`].
     pub fn holds_whole_multibulk(&self) -> bool {
         matches!(&self.pending, Some((bytes, true)) if bytes.first() == Some(&b'*'))
     }
 
-    /// All of the command whose head was just returned, as [`RequestHead::whole`] has it, if its bytes are all there.
+    /// Returns all arguments of the command whose head was just returned, as [`RequestHead::whole`] does, if the command is complete.
     pub fn whole_head(&self) -> Option<RequestHead> {
         match &self.pending {
             Some((bytes, true)) => RequestHead::whole(bytes),
@@ -180,13 +179,12 @@ impl RequestScanner {
         }
     }
 
-    /// Takes the next event off the front of `input`; `None` when more bytes are needed. What it leaves in
-    /// `input` must be there, unchanged, at the next call, with the connection's next bytes behind it.
-    /// Commands without arguments (`*0`, `*-1`, empty lines) get no answer from a server and are swallowed.
+    /// Takes the next event from the front of `input`, or returns `None` if it needs more bytes. The caller must leave the remaining input
+    /// unchanged, and only append to it. Commands without arguments (`*0`, `*-1`, empty lines) get no reply from a server, and are skipped.
     ///
     /// # Errors
-    /// When the bytes are no command; every further call says the same. The commands before were returned.
-    /// A command whose head was returned may end so in its middle.
+    /// When the bytes are not a command. All earlier commands were returned, and every further call returns the same error. The error may
+    /// occur in the middle of a command whose head was returned.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<RequestEvent>, RequestError> {
         if let Some((bytes, last)) = self.pending.take() {
             return Ok(Some(RequestEvent::Body { bytes, last }));
@@ -217,19 +215,19 @@ impl RequestScanner {
                 return Ok(None);
             }
         }
-        // Nothing is decided by bytes beyond the window, so that the outcome is the same for any cutting.
+        // Ignore bytes beyond the window, so that the result is the same however the input is split.
         let window = &input[..input.len().min(REQUEST_HOLD_BYTES_MAX)];
         let complete = self.walk(window)?;
-        // An argument says how long it is before it comes. The server may not take one as long as that, and is to say so at once.
+        // An argument's length precedes its bytes. Forward a long one at once, so that the server can refuse it without waiting.
         let reaches_beyond = self.next_at > REQUEST_HOLD_BYTES_MAX;
         if !complete && !reaches_beyond && window.len() < REQUEST_HOLD_BYTES_MAX {
             return Ok(None);
         }
-        // That argument is the last one that was walked over. It is not shown, however much of it is there.
+        // That long argument is the last one walked. The head omits it, however much of it has arrived.
         let is_spanned = self.arg_count as u64 - self.args_left <= REQUEST_HEAD_ARGS_MAX as u64;
         let shown = self.span_count - usize::from(reaches_beyond && is_spanned);
         let piece = self.walked(window.len());
-        // Arguments end before their trailer, so whatever is shown lies within the piece.
+        // Arguments end before their trailer, so all arguments of the head lie within the piece.
         let bytes = input.split_to(piece).freeze();
         let args = self.spans[..shown]
             .iter()
@@ -244,7 +242,7 @@ impl RequestScanner {
         })))
     }
 
-    /// The next bytes of a command whose head was returned. Those before an error come before it.
+    /// Returns the next bytes of a command whose head was returned. Bytes that precede an error are returned before the error.
     fn next_piece(&mut self, input: &mut BytesMut) -> Result<Option<RequestEvent>, RequestError> {
         let (last, piece, error) = match self.walk(input) {
             Ok(last) => (last, self.walked(input.len()), None),
@@ -269,8 +267,8 @@ impl RequestScanner {
         Ok(Some(RequestEvent::Body { bytes, last }))
     }
 
-    /// How many of `len` bytes at the front belong to what was walked over. An argument's CR LF stays until
-    /// both are there, to be checked together.
+    /// Returns how many of the first `len` bytes were walked. An argument's CR and LF stay in the input until both have arrived, so that
+    /// they are checked together.
     fn walked(&self, len: usize) -> usize {
         if self.next_at <= len {
             self.next_at
@@ -284,7 +282,7 @@ impl RequestScanner {
         self.searched = 0;
     }
 
-    /// Reads the header of a multibulk command at the front of `input`. False when it is incomplete.
+    /// Reads the header of a multibulk command at the front of `input`. Returns false if it is incomplete.
     fn begin_multibulk(&mut self, input: &mut BytesMut) -> Result<bool, RequestError> {
         let (count, used) = match whole_header(b'*', input) {
             Some((count, used)) => (i64::try_from(count).ok(), used),
@@ -346,7 +344,7 @@ impl RequestScanner {
         Ok(false)
     }
 
-    /// The header at `next_at`: the argument's length and the header's; `None` when it is incomplete.
+    /// Parses the header at `next_at`. Returns the argument's length and the header's length, or `None` if it is incomplete.
     #[inline(always)]
     fn bulk_header(&mut self, bytes: &[u8]) -> Result<Option<(usize, usize)>, RequestError> {
         let (len, header) = match whole_header(b'$', &bytes[self.next_at..]) {
@@ -362,7 +360,7 @@ impl RequestScanner {
         Ok(Some((len as usize, header)))
     }
 
-    /// A header that is incomplete, or malformed: in what way is Redis' order of checks.
+    /// The slow path for an incomplete or malformed header. It checks in the same order as Redis, to return the same error.
     #[inline(never)]
     fn odd_bulk_header(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, RequestError> {
         let Some(cr) = self
@@ -385,9 +383,8 @@ impl RequestScanner {
         Ok(Some((len, cr + 2 - self.next_at)))
     }
 
-    /// Index of the CR of the line that begins at `from`, once a byte follows it. Fails when the line is
-    /// longer than [`LINE_BYTES_MAX`]. Goes on where the last search ended, so that a line that trickles in
-    /// is not searched from its start again.
+    /// Returns the index of the CR that ends the line at `from`, once a byte follows that CR. Fails if the line exceeds [`LINE_BYTES_MAX`].
+    /// It resumes the previous search, so a line that arrives slowly is searched only once.
     fn line_end(&mut self, bytes: &[u8], from: usize) -> Result<Option<usize>, ()> {
         let limit = from + LINE_BYTES_MAX;
         let until = bytes.len().min(limit);
@@ -406,7 +403,7 @@ impl RequestScanner {
         }
     }
 
-    /// An inline command at the front of `input`.
+    /// Parses an inline command at the front of `input`.
     fn inline(&mut self, input: &mut BytesMut) -> Result<Inline, RequestError> {
         let until = input.len().min(LINE_BYTES_MAX + 1);
         let begin = self.searched.min(until);

@@ -1,9 +1,8 @@
-//! The replication stream: where its commands and groups end, and which database is selected.
+//! Finds where the commands and transactions of the replication stream end, and tracks the selected database.
 //!
-//! Decides what a *group* is: one top-level command, or one MULTI … EXEC. Promises the same groups for the
-//! same bytes however they are cut, linear time, and constant memory: payloads are skipped, never looked at
-//! or kept. A master sends its replicas only arrays of bulk strings, so anything else is an error, never
-//! guessed at. Knows nothing of offsets, entries or where the bytes come from.
+//! A *transaction* is one top-level command, or one MULTI … EXEC. The result is the same however the input is split. Scanning takes linear
+//! time and constant memory, because it skips payloads. A master sends only arrays of bulk strings, so anything else is an error. This
+//! module knows no offsets or entries, nor where the bytes come from.
 
 mod commands;
 
@@ -13,14 +12,13 @@ use crate::number::{Digits, unsigned, whole_header};
 use redoubt_types::Db;
 use redoubt_types::limits::{BULK_BYTES_MAX, RESP_ELEMENTS_MAX};
 
-/// Why bytes can't be a master's replication stream. All of them are final: the bytes are not what they are
-/// thought to be, and no boundary behind them can be trusted.
+/// The reason that bytes are not a master's replication stream. Every error is final, because no later boundary can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
-    /// A command began with something else than `*`.
+    /// A command does not begin with `*`.
     #[error("a command of the stream must begin with '*', not {}", shown(*.0))]
     NotAnArray(u8),
-    /// An argument began with something else than `$`.
+    /// An argument does not begin with `$`.
     #[error("an argument in the stream must begin with '$', not {}", shown(*.0))]
     NotABulk(u8),
     /// The number of arguments is missing, not a plain decimal, or 0.
@@ -47,10 +45,10 @@ pub enum StreamError {
     /// DISCARD, which a master never propagates.
     #[error("DISCARD in the stream")]
     Discard,
-    /// MULTI, EXEC or SELECT with a wrong number of arguments: a replica would not do what it says.
+    /// MULTI, EXEC or SELECT has a wrong number of arguments, so a replica would not execute it.
     #[error("MULTI, EXEC or SELECT with a wrong number of arguments in the stream")]
     BadArity,
-    /// SELECT of something that is no database number.
+    /// SELECT's argument is not a database number.
     #[error("SELECT of something that is not a database number in the stream")]
     BadSelect,
     /// The scanner was used after an error.
@@ -62,48 +60,48 @@ fn shown(byte: u8) -> String {
     format!("'{}'", byte.escape_ascii())
 }
 
-/// Where a group ended.
+/// The end of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupEnd {
-    /// Index behind the group's last byte in the slice given to [`StreamScanner::scan`].
+    /// The index after the transaction's last byte in the slice given to [`StreamScanner::scan`].
     pub end: usize,
     /// The database that is selected after it.
     pub db: Db,
 }
 
-/// Names of up to 7 bytes and database numbers of up to 10 digits are all that is ever looked at. One more is
-/// kept, so that what is longer is neither of them after it was cut.
+/// The scanner reads only names of up to 7 bytes and database numbers of up to 10 digits. It keeps one more byte, so that a longer argument
+/// can't match either after truncation.
 const WORD_BYTES_MAX: usize = 11;
 /// Redis counts its databases in an `int`.
 const DB_MAX: u64 = i32::MAX as u64;
 
-/// Where in a command the scanner stands.
+/// The scanner's position within a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     /// Before a command's first byte.
     #[default]
     Start,
-    /// Within the digits behind `*`.
+    /// Within the digits after `*`.
     Count(Digits),
-    /// Behind the CR of the count.
+    /// After the CR of the count.
     CountLf(u64),
     /// Before an argument's first byte.
     Bulk,
-    /// Within the digits behind `$`.
+    /// Within the digits after `$`.
     Length(Digits),
-    /// Behind the CR of the length.
+    /// After the CR of the length.
     LengthLf(u64),
-    /// Within an argument of which this many bytes (at least 1) are missing.
+    /// Within an argument, with this many bytes (at least 1) left.
     Body(u64),
-    /// Behind an argument's last byte.
+    /// After an argument's last byte.
     BodyCr,
-    /// Behind the CR that follows an argument.
+    /// After the CR that follows an argument.
     BodyLf,
     /// An error was returned.
     Poisoned,
 }
 
-/// What the command in progress is, as far as is known.
+/// The kind of the current command, as far as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Kind {
     /// Its first argument is not complete.
@@ -116,7 +114,7 @@ enum Kind {
     Select(Option<Db>),
 }
 
-/// An argument's beginning, kept across cuts when the argument may matter.
+/// The beginning of a relevant argument, kept while the argument is split across calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Word {
     bytes: [u8; WORD_BYTES_MAX],
@@ -140,27 +138,27 @@ impl Word {
 
 /// A resumable scanner of the replication stream.
 ///
-/// Two scanners that have seen the same bytes since the same beginning are equal, however the bytes were cut.
+/// Two scanners that have seen the same bytes from the same start are equal, however the bytes were split.
 ///
-/// After an error the scanner is poisoned: every further call returns [`StreamError::Poisoned`], and
-/// [`StreamScanner::at_boundary`] is false. The groups reported before the error stand.
+/// After an error the scanner is poisoned: every further call returns [`StreamError::Poisoned`], and [`StreamScanner::at_boundary`] is
+/// false. The transactions reported before the error remain valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamScanner {
     phase: Phase,
-    /// Arguments of the command in progress that are not complete.
+    /// The number of unfinished arguments of the current command.
     args_left: u64,
     kind: Kind,
-    /// The argument in progress, while it may matter and is cut.
+    /// The current argument, if it is relevant and split.
     word: Word,
     in_multi: bool,
-    /// Selected by the last complete group.
+    /// The database after the last complete transaction.
     db: Db,
-    /// Selected by the last complete command, which may stand in an open MULTI.
+    /// The database after the last complete command, which may be inside an open MULTI.
     db_within: Db,
 }
 
 impl StreamScanner {
-    /// A scanner at a group boundary where `db` is selected.
+    /// Creates a scanner at a transaction boundary where `db` is selected.
     pub fn with_db(db: Db) -> Self {
         StreamScanner {
             db,
@@ -169,21 +167,21 @@ impl StreamScanner {
         }
     }
 
-    /// Whether everything scanned so far is whole groups.
+    /// Whether the input so far ends at a transaction boundary.
     pub fn at_boundary(&self) -> bool {
         self.phase == Phase::Start && !self.in_multi
     }
 
-    /// The database that was selected when the last whole group ended.
+    /// Returns the database that was selected when the last whole transaction ended.
     pub fn db(&self) -> Db {
         self.db
     }
 
-    /// Goes over `bytes`, which follow those of the last call, and reports the end of every group in order.
-    /// Takes time linear in `bytes` and skips payloads unseen.
+    /// Scans `bytes`, which follow those of the last call, and reports the end of every transaction in order. Takes time linear in `bytes`,
+    /// and skips payloads.
     ///
     /// # Errors
-    /// When the bytes can't be a replication stream; the scanner is poisoned then.
+    /// When the bytes are not a replication stream. The scanner is then poisoned.
     pub fn scan(&mut self, bytes: &[u8], mut on_group: impl FnMut(GroupEnd)) -> Result<(), StreamError> {
         if self.phase == Phase::Poisoned {
             return Err(StreamError::Poisoned);
@@ -210,7 +208,7 @@ impl StreamScanner {
         Ok(())
     }
 
-    /// Consumes at least one of `bytes`, which are not empty.
+    /// Consumes at least one byte of the non-empty `bytes`.
     #[inline(always)]
     fn step(&mut self, bytes: &[u8]) -> Result<Step, StreamError> {
         match self.phase {
@@ -243,7 +241,7 @@ impl StreamScanner {
         }
     }
 
-    /// An argument from its `$` on: in one go if it is all here, which it nearly always is.
+    /// Scans an argument from its `$`. It nearly always has arrived whole, and then takes one step.
     #[inline(always)]
     fn step_bulk(&mut self, bytes: &[u8]) -> Result<Step, StreamError> {
         if let Some((length, header)) = whole_header(b'$', bytes) {
@@ -269,7 +267,7 @@ impl StreamScanner {
         Ok(Step::within(1))
     }
 
-    /// The phases that only a cut (or an error) makes visible, a byte at a time.
+    /// The slow path for split input and errors, one byte at a time.
     #[inline(never)]
     fn step_byte(&mut self, byte: u8) -> Result<Step, StreamError> {
         match self.phase {
@@ -350,8 +348,8 @@ impl StreamScanner {
         matches!(self.kind, Kind::Unnamed | Kind::Select(None))
     }
 
-    /// Takes note of a complete argument; `arg` is its content if that matters, cut to what fits a word.
-    /// Returns whether the command is complete.
+    /// Records a complete argument. `arg` is its content if that is relevant, possibly truncated to a word. Returns whether the command is
+    /// complete.
     #[inline(always)]
     fn end_argument(&mut self, arg: &[u8]) -> Result<bool, StreamError> {
         self.args_left -= 1;
@@ -383,7 +381,7 @@ impl StreamScanner {
     }
 }
 
-/// What one step did.
+/// The result of one step.
 struct Step {
     used: usize,
     command_ended: bool,
@@ -406,10 +404,10 @@ fn check_length(length: u64) -> Result<(), StreamError> {
     }
 }
 
-/// The kind of a command from its name (which comes in any case) and the number of arguments behind it.
+/// Classifies a command by its name, in any case, and the number of arguments after it.
 #[inline(always)]
 fn name_command(name: &[u8], args: u64) -> Result<Kind, StreamError> {
-    // Four lengths only, and most commands have another or another first letter.
+    // Only four lengths matter, and most commands differ in their length or first letter.
     let (kind, want) = match name.len() {
         4 if name.eq_ignore_ascii_case(b"exec") => (Kind::Exec, 0),
         5 if name.eq_ignore_ascii_case(b"multi") => (Kind::Multi, 0),

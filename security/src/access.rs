@@ -1,13 +1,13 @@
-//! What each method of a journal node needs.
+//! Maps each method of a journal node to the role that it requires.
 
 use crate::Role;
 
-/// The role that `path` needs, `/PACKAGE.SERVICE/METHOD`. What is not listed is for administrators.
+/// Returns the role required for `path`, which is `/PACKAGE.SERVICE/METHOD`. An unlisted method requires the admin role.
 pub fn needed(path: &str) -> Role {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
     match (service, method) {
         ("redoubt.v1.Raft" | "redoubt.v1.Groups", _) => Role::Node,
-        // Whoever has any role.
+        // Every role covers the reader's.
         ("grpc.health.v1.Health", _) => Role::Reader,
         ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
             Role::Reader
@@ -19,8 +19,8 @@ pub fn needed(path: &str) -> Role {
             "redoubt.v1.Journal",
             "Describe" | "Tail" | "GetBase" | "ListBases" | "WatchWriter" | "WatchEvents",
         ) => Role::Reader,
-        // Nodes forget what a base covers: whoever gives them one could make them lose all. Replays that fold log in to the replicas that
-        // others report.
+        // Nodes trim what a base covers, so a false base could destroy all data. A replay that compacts logs in to the replicas that others
+        // report.
         (
             "redoubt.v1.Journal",
             "AcquireWriter" | "RenewWriter" | "ReleaseWriter" | "RecordSession" | "RecordLineage" | "Append"

@@ -1,4 +1,4 @@
-//! An authority of one's own: who signs the certificates of a cluster's programs. Does no I/O.
+//! A private CA that signs the certificates of a cluster's programs. It does no I/O.
 
 use crate::Role;
 use rcgen::{
@@ -10,57 +10,57 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-/// How long an authority's own certificate is valid: it can't be renewed without all others.
+/// The validity of the CA's own certificate. It is long because renewing it means renewing all others.
 const AUTHORITY_DAYS: i64 = 20 * 365;
-/// How far back a certificate begins: the clocks of those who are shown it may be behind.
+/// How far a certificate is backdated, because a peer's clock may be behind.
 const BACKDATED: Duration = Duration::hours(1);
 
-/// Why nothing was signed.
+/// The reason that a CA can't be opened or can't sign.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// What is to be signed, or with what, makes no sense.
+    /// The subject or the key is invalid.
     #[error(transparent)]
     Unusable(#[from] rcgen::Error),
-    /// The authority's certificate can't be read.
+    /// The CA's certificate can't be parsed.
     #[error("the authority's certificate is none")]
     NoCertificate,
-    /// What that would sign, nobody would take.
+    /// The key does not match the CA's certificate, so no peer would accept its signatures.
     #[error("the key is not that of the authority's certificate")]
     OtherKey,
 }
 
-/// A certificate and its key, PEM.
+/// A certificate and its key, in PEM.
 #[derive(Clone)]
 pub struct Pem {
     /// The certificate.
     pub cert: String,
-    /// The key, which is nobody else's business.
+    /// The private key.
     pub key: String,
 }
 
-/// Whose certificate is signed.
+/// The subject of a certificate.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// Its name, for people.
+    /// Its display name.
     pub name: String,
-    /// What it may do.
+    /// Its role.
     pub role: Role,
-    /// Where it is reached: names and IP addresses.
+    /// Its host names and IP addresses.
     pub hosts: Vec<String>,
-    /// For how long.
+    /// The certificate's validity in days.
     pub days: u32,
 }
 
-/// Who signs.
+/// A CA that can sign certificates and revocation lists.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// A new one.
+    /// Creates a CA, and returns its certificate and key.
     ///
     /// # Errors
-    /// When no key can be made.
+    /// When no key can be generated.
     pub fn create(name: &str, now: OffsetDateTime) -> Result<Pem, AuthorityError> {
         let mut params = params(name, now, AUTHORITY_DAYS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -73,10 +73,10 @@ impl Authority {
         })
     }
 
-    /// The one that these files are of.
+    /// Opens a CA from its certificate and key.
     ///
     /// # Errors
-    /// When they are none, or not of each other.
+    /// When either is invalid, or they don't match.
     pub fn open(own: &Pem) -> Result<Authority, AuthorityError> {
         let key = KeyPair::from_pem(&own.key)?;
         let (_, pem) = parse_x509_pem(own.cert.as_bytes()).map_err(|_| AuthorityError::NoCertificate)?;
@@ -88,15 +88,15 @@ impl Authority {
         Ok(Authority { issuer })
     }
 
-    /// A certificate for `subject`, with a key of its own.
+    /// Issues a certificate for `subject`, with a new key.
     ///
     /// # Errors
-    /// When its hosts are none.
+    /// When the subject's hosts are invalid.
     pub fn sign(&self, subject: &Subject, now: OffsetDateTime) -> Result<Pem, AuthorityError> {
         self.sign_limited(subject, &[], now)
     }
 
-    /// As [`Authority::sign`], but the role counts only in `journals`. An empty list sets no limit.
+    /// Works like [`Authority::sign`], but the role counts only in `journals`. An empty list sets no limit.
     ///
     /// # Errors
     /// When the subject's hosts are invalid.
@@ -191,7 +191,7 @@ mod tests {
             hosts: vec!["10.0.0.1".to_owned(), "a.example".to_owned()],
             days: 30,
         };
-        // Opened twice, as by two calls of a program.
+        // Open it twice, as two runs of a program would.
         for _ in 0..2 {
             let signed = Authority::open(&own).unwrap().sign(&subject, now).unwrap();
             let (_, pem) = x509_parser::pem::parse_x509_pem(signed.cert.as_bytes()).unwrap();

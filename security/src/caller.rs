@@ -1,10 +1,10 @@
-//! What a certificate says of whoever shows it.
+//! Reads a caller's name and roles from its certificate.
 
 use std::fmt;
 use std::io;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// What an organization in a certificate's subject begins with that is a role.
+/// The prefix that marks an organization in a certificate's subject as a role.
 pub(crate) const PREFIX: &str = "redoubt:";
 
 /// What somebody may do, from the least to the most; an administrator may do what a writer may, and that what a reader may.
@@ -23,7 +23,7 @@ pub enum Role {
 impl Role {
     const ALL: [Role; 4] = [Role::Reader, Role::Writer, Role::Admin, Role::Node];
 
-    /// Its name, as in certificates.
+    /// Returns the role's name as certificates spell it.
     pub fn name(self) -> &'static str {
         match self {
             Role::Reader => "reader",
@@ -33,12 +33,12 @@ impl Role {
         }
     }
 
-    /// The organization that gives it.
+    /// Returns the organization that grants this role.
     pub fn organization(self) -> String {
         format!("{PREFIX}{}", self.name())
     }
 
-    /// Whether it may do what `needed` may.
+    /// Whether this role includes all rights of `needed`.
     fn covers(self, needed: Role) -> bool {
         match (self, needed) {
             (Role::Node, Role::Reader | Role::Node) => true,
@@ -54,27 +54,27 @@ impl fmt::Display for Role {
     }
 }
 
-/// Whoever has shown a certificate.
+/// A peer that has presented a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
     /// The certificate's common name.
     pub name: String,
-    /// Its roles in all journals, and in what concerns the nodes as a whole.
+    /// Its roles in all journals, and for operations on the nodes as a whole.
     pub roles: Vec<Role>,
     /// Its roles in single journals, each with the journal's name.
     pub limited: Vec<(Role, String)>,
 }
 
 impl Caller {
-    /// What a certificate says, in DER.
+    /// Reads the caller from a certificate in DER.
     ///
     /// # Errors
-    /// When it is none.
+    /// When the certificate can't be parsed.
     pub fn of(der: &[u8]) -> io::Result<Caller> {
         Caller::with_grants(der).map(|(caller, _)| caller)
     }
 
-    /// As [`Caller::of`], from the first certificate of a PEM file.
+    /// Works like [`Caller::of`], for the first certificate of a PEM file.
     ///
     /// # Errors
     /// When the file holds no certificate.
@@ -83,7 +83,7 @@ impl Caller {
         Caller::of(&pem.contents)
     }
 
-    /// Also returns whether any grant names journals, including a grant whose role is unknown.
+    /// Reads the caller, and also returns whether any grant names journals, including a grant whose role is unknown.
     fn with_grants(der: &[u8]) -> io::Result<(Caller, bool)> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let subject = certificate.subject();
@@ -130,7 +130,7 @@ impl Caller {
         }
     }
 
-    /// Its roles, whether they are limited or not.
+    /// Returns its roles, whether they are limited or not.
     pub fn all_roles(&self) -> impl Iterator<Item = Role> {
         let limited = self.limited.iter().map(|(role, _)| *role);
         self.roles.iter().copied().chain(limited)

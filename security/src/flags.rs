@@ -1,4 +1,4 @@
-//! How a program is told of its certificate.
+//! The flags that give a program its cluster certificate.
 
 use crate::{Caller, Reloads, Role};
 use redoubt_env::Env;
@@ -26,14 +26,14 @@ pub struct ClusterTls {
 }
 
 impl ClusterTls {
-    /// The variables that say the same as the flags.
+    /// The environment variables that correspond to the flags.
     pub const VARIABLES: [&str; 3] = [
         "REDOUBT_CLUSTER_CA",
         "REDOUBT_CLUSTER_CERT",
         "REDOUBT_CLUSTER_KEY",
     ];
 
-    /// Each with its file.
+    /// Returns the name and the file of each variable that has a value.
     pub fn variables(&self) -> Vec<(&'static str, String)> {
         let files = [&self.cluster_ca, &self.cluster_cert, &self.cluster_key];
         let files = Self::VARIABLES.into_iter().zip(files);
@@ -42,7 +42,7 @@ impl ClusterTls {
             .collect()
     }
 
-    /// As a program's arguments.
+    /// Returns the settings as command-line arguments.
     pub fn arguments(&self) -> Vec<OsString> {
         let files = [
             ("--cluster-ca", &self.cluster_ca),
@@ -55,12 +55,12 @@ impl ClusterTls {
         files.flatten().collect()
     }
 
-    /// Whether there is any.
+    /// Whether TLS is configured.
     pub fn is_set(&self) -> bool {
         self.cluster_ca.is_some()
     }
 
-    /// Who signs, and what is shown; `None` without TLS.
+    /// Returns the CA file and this program's identity, or `None` without TLS.
     fn files(&self) -> Option<(PathBuf, Identity)> {
         let identity = Identity {
             cert: self.cluster_cert.clone()?,
@@ -69,10 +69,10 @@ impl ClusterTls {
         Some((self.cluster_ca.clone()?, identity))
     }
 
-    /// A network that shows this program's certificate and trusts the cluster's authority; `None` without TLS.
+    /// Returns a network that presents this program's certificate and trusts the cluster's CA, or `None` without TLS.
     ///
     /// # Errors
-    /// What is wrong with which file.
+    /// When a file is unreadable or invalid. The error names the file.
     pub fn net(&self, env: &Env) -> io::Result<Option<TlsNet>> {
         let Some((ca, identity)) = self.files() else {
             return Ok(None);
@@ -84,24 +84,24 @@ impl ClusterTls {
         TlsNet::new(Arc::clone(env.net()), Arc::clone(env.files()), files, None).map(Some)
     }
 
-    /// `env`, with connections to journal nodes over TLS if that is what was said.
+    /// Returns `env` with TLS for connections to journal nodes, if TLS is configured.
     ///
     /// # Errors
-    /// What is wrong with which file.
+    /// When a file is unreadable or invalid. The error names the file.
     pub fn towards_nodes(&self, env: &Env) -> io::Result<Env> {
         self.reloadable_towards_nodes(env, &Reloads::default())
     }
 
-    /// As [`ClusterTls::towards_nodes`], and registers the certificates in `reloads`.
+    /// Works like [`ClusterTls::towards_nodes`], and registers the certificates in `reloads`.
     ///
     /// # Errors
-    /// What is wrong with which file.
+    /// When a file is unreadable or invalid. The error names the file.
     pub fn reloadable_towards_nodes(&self, env: &Env, reloads: &Reloads) -> io::Result<Env> {
         let Some(net) = self.net(env)? else {
             return Ok(env.clone());
         };
         reloads.add_certificates("the cluster certificates", net.certificates());
-        // A cell's certificate is for its host as well; whoever has it is no node yet.
+        // A cell's certificate is also valid for its host, so only the role proves that the peer is a node.
         let net = net.demanding(Arc::new(|shown| match Caller::of(shown)? {
             node if node.may(Role::Node) => Ok(()),
             other => Err(io::Error::other(format!(
@@ -111,10 +111,11 @@ impl ClusterTls {
         Ok(env.clone().with_net_to_nodes(Arc::new(net.awaiting_greeting())))
     }
 
-    /// What a journal node shows to whoever connects, and whom it takes; `None` without TLS.
+    /// Returns a journal node's TLS server, which presents its certificate and accepts clients of the cluster's CA. Returns `None` without
+    /// TLS.
     ///
     /// # Errors
-    /// What is wrong with which file.
+    /// When a file is unreadable or invalid. The error names the file.
     pub fn of_node(&self, env: &Env) -> io::Result<Option<TlsServer>> {
         let Some((ca, identity)) = self.files() else {
             return Ok(None);

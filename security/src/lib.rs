@@ -1,9 +1,9 @@
-//! Who may do what to a journal, by certificate.
+//! Authorizes access to a journal by certificate.
 //!
-//! Decides which role a certificate gives, and what each role may ask of a journal node. Promises that a method nobody thought of is for
-//! administrators alone. Knows nothing of gRPC but the names of methods.
+//! It decides which role a certificate grants, and which methods of a journal node each role may call. A method without a rule requires the
+//! admin role. The crate knows nothing of gRPC except method names.
 //!
-//! Also holds what protects every port alike: connection [`limits`], reloading of credentials, and hiding them in messages.
+//! It also provides the protections that all ports share: connection [`limits`], reloading credentials, and hiding them in messages.
 
 mod access;
 mod authority;

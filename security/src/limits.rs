@@ -1,7 +1,7 @@
 //! Limits on the connections of a port (docs/security.md lists them).
 //!
-//! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts one in front of a listener.
-//! A [`Lobby`] bounds the connections that have not yet shown who they are.
+//! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts a limiter in front of a listener.
+//! A [`Lobby`] bounds the connections that have not yet identified themselves.
 
 mod ledger;
 mod listener;
@@ -19,14 +19,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Default for new connections per second from one host, at a node or a replay. Their clients keep connections open.
 pub const CONNECTION_RATE_MAX: u32 = 5_000;
-/// The same at a proxy. It allows a connection per request, and 10,000 clients that reconnect at once through one load balancer.
+/// Default for new connections per second from one host, at a proxy. It allows a connection per request, and 10,000 clients that reconnect
+/// at once through one load balancer.
 pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
 /// Default for a node's connections of one role. A replay uses one for each replica.
 pub const ROLE_CONNECTIONS_MAX: usize = 4096;
 /// Size of a [`Lobby`]. It is below the number of handshakes at which a listener stops accepting.
 pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 
-/// What all ports of a service share.
+/// The options that all ports of a service share.
 #[derive(Clone, Debug)]
 pub struct PortOptions {
     /// Maximum new connections per second from one host, on each port.
@@ -45,7 +46,7 @@ impl Default for PortOptions {
 }
 
 impl PortOptions {
-    /// The limits of a port with room for `connections` and a `reserve`.
+    /// Returns the limits of a port with space for `connections` and a `reserve`.
     pub fn limits(&self, connections: usize, reserve: usize) -> PortLimits {
         PortLimits {
             connections,
@@ -68,7 +69,7 @@ pub struct Slot {
 }
 
 impl Limiter {
-    /// A limiter with no connections.
+    /// Creates a limiter with no connections.
     pub fn new(env: &Env, limits: PortLimits) -> Self {
         Limiter {
             env: env.clone(),
@@ -79,7 +80,7 @@ impl Limiter {
     /// Admits a connection from `peer`, `ip:port`.
     ///
     /// # Errors
-    /// The limit that it would exceed.
+    /// When the connection would exceed a limit.
     pub fn admit(&self, peer: &str) -> Result<Slot, Refusal> {
         let host = host_of(peer);
         lock(&self.ledger).admit(host, self.env.now())?;

@@ -21,7 +21,7 @@ pub struct PacedLog {
 }
 
 impl PacedLog {
-    /// A log that has not warned yet.
+    /// Creates a log that has not warned yet.
     pub fn new(env: &Env) -> Self {
         PacedLog {
             env: env.clone(),

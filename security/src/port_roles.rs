@@ -75,7 +75,7 @@ impl PortRoles {
     }
 }
 
-/// One name from each certificate of a PEM file.
+/// Returns one name from each certificate of a PEM file.
 fn names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
     let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
     let blocks = Pem::iter_from_buffer(without_bom(&text)).map_while(Result::ok);

@@ -2,7 +2,7 @@
 //!
 //! The quoted value is often malformed, which is why the message exists. So no URL parser is used, and in doubt too much is hidden.
 
-/// `text` with `***` in place of each login (`user:password@`) and each URL's query.
+/// Returns `text` with `***` in place of each login (`user:password@`) and each URL's query.
 pub fn redact(text: &str) -> String {
     let lines: String = text.split_inclusive('\n').map(without_url_login).collect();
     lines

@@ -22,12 +22,12 @@ impl Reloads {
         self.entries().insert(name, Reload::Other(Arc::new(reload)));
     }
 
-    /// As [`Reloads::add`], for certificates. The service's metrics then show when they expire.
+    /// Works like [`Reloads::add`], for certificates. The service's metrics then show when they expire.
     pub fn add_certificates(&self, name: &'static str, certificates: Arc<dyn Certificates>) {
         self.entries().insert(name, Reload::Certificates(certificates));
     }
 
-    /// When each registered certificate expires.
+    /// Returns when each registered certificate expires.
     pub fn expiries(&self) -> BTreeSet<Expiry> {
         let expiries = |reload: &Reload| match reload {
             Reload::Certificates(certificates) => certificates.expiries(),

@@ -1,13 +1,13 @@
-//! A base: the dataset as of one offset, which the editlogs before that offset are no longer needed for.
+//! A base: the dataset as of one offset. It makes the editlogs before that offset unnecessary.
 
 use crate::{Chain, Db, Offset, ReplId, WallTime};
 use std::fmt;
 
-/// What a base is known by. Two bases at the same offset differ in their bytes (a server writes its hash tables in whatever order
-/// they have), so the offset alone would mix them up.
+/// The identifier of a base. The offset alone is not enough: two bases at the same offset differ in their bytes, because a server writes
+/// its hash tables in arbitrary order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BaseName {
-    /// The offset that it stands at.
+    /// Its offset.
     pub at: Offset,
     /// CRC-64/NVME of its RDB.
     pub checksum: u64,
@@ -28,43 +28,43 @@ pub struct Base {
     pub replid: ReplId,
     /// Chain of the stream before the offset.
     pub chain: Chain,
-    /// Groups before the offset.
+    /// The number of transactions before the offset.
     pub groups: u64,
     /// The database that the stream had selected there.
     pub db: Db,
-    /// The newest time that an entry before the offset was stamped with.
+    /// The latest capture time of any entry before the offset.
     pub captured: WallTime,
-    /// Bytes of the RDB, 1 at least.
+    /// The size of the RDB, at least 1.
     pub bytes: u64,
     /// The RDB's format version, as in its magic.
     pub rdb_version: u32,
-    /// What wrote it, such as `redis 7.4.1`.
+    /// The server that wrote it, such as `redis 7.4.1`.
     pub server: String,
-    /// Keys in it.
+    /// The number of keys.
     pub keys: u64,
-    /// Digest of what it means, whatever its encodings.
+    /// The digest of its content, independent of encodings.
     pub digest: u128,
 }
 
 impl Base {
-    /// The offset that it stands at.
+    /// Returns the base's offset.
     pub fn at(&self) -> Offset {
         self.name.at
     }
 }
 
-/// The checksum of a base's RDB, as it streams by.
+/// The running checksum of a base's RDB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BaseChecksum(Chain);
 
 impl BaseChecksum {
-    /// Behind `bytes`.
+    /// Returns the checksum extended by `bytes`.
     #[must_use]
     pub fn extend(self, bytes: &[u8]) -> Self {
         BaseChecksum(self.0.extend(bytes))
     }
 
-    /// The checksum of all that came.
+    /// Returns the checksum of all bytes so far.
     pub fn get(self) -> u64 {
         self.0.get()
     }

@@ -5,10 +5,11 @@ use std::fmt;
 
 /// CRC-64/NVME of every byte of the stream from offset 0 up to some offset.
 ///
-/// It does not depend on how the bytes were cut into entries, and goes on across replids and epochs, so two
-/// parties whose offset and chain agree hold the same history (up to a 2^-64 accident; it is no defence
-/// against an adversary). Parameters: polynomial 0xad93d23594c93659, reflected, initial value and final xor
-/// all ones (NVM Express base specification, 64-bit guard).
+/// It does not depend on how the bytes were divided into entries, and continues across replids and epochs. Two parties with equal offsets
+/// and chains therefore hold the same history, except for an accident of probability 2^-64. It does not resist an attacker.
+///
+/// Parameters: polynomial 0xad93d23594c93659, reflected, initial value and final xor all ones (NVM Express base specification, 64-bit
+/// guard).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Chain(u64);
 
@@ -16,24 +17,24 @@ impl Chain {
     /// The chain of no bytes, at [`crate::Offset::ZERO`].
     pub const EMPTY: Chain = Chain(0);
 
-    /// The chain where a journal begins that was made of a running server: at the offset of its first base, whose RDB has that
-    /// checksum. What came before was never seen, so the base stands for it: two histories with different beginnings never agree.
+    /// Returns the first chain of a journal that adopted a running server. It applies at the offset of the first base, whose RDB has
+    /// `checksum`. The earlier stream is unknown, so the base represents it, and histories with different beginnings get different chains.
     #[must_use]
     pub fn behind_adopted(checksum: u64) -> Self {
         Chain::EMPTY.extend(&checksum.to_le_bytes())
     }
 
-    /// A chain as it was read from disk or wire.
+    /// Wraps a chain that was read from disk or wire.
     pub const fn from_u64(sum: u64) -> Self {
         Chain(sum)
     }
 
-    /// The chain as it goes to disk or wire.
+    /// Returns the chain in its disk and wire form.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The chain behind `bytes`, when this one stands before them.
+    /// Returns this chain extended by `bytes`.
     #[must_use]
     pub fn extend(self, bytes: &[u8]) -> Self {
         // A finished CRC is the register xor all ones, so the register continues from its complement.
@@ -49,7 +50,7 @@ impl fmt::Display for Chain {
     }
 }
 
-/// CRC-32 (IEEE) of one entry's payload: computed by the writer, checked at every station up to replay.
+/// Returns the CRC-32 (IEEE) of one entry's payload. The writer computes it, and every stage up to replay checks it.
 pub fn payload_crc(payload: &[u8]) -> u32 {
     crc32fast::hash(payload)
 }

@@ -1,9 +1,9 @@
-//! Identities: of histories, processes, clusters, nodes and writers.
+//! The identifiers of histories, processes, clusters, nodes and writers.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// An identity that could not be parsed.
+/// An identifier that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} must be {want}, not {got:?}")]
 pub struct ParseIdError {
@@ -50,17 +50,17 @@ macro_rules! hex40_id {
                 hex40($what, s).map($name)
             }
 
-            /// Mints an id from 20 random bytes.
+            /// Creates an id from 20 random bytes.
             pub fn from_random(bytes: [u8; 20]) -> Self {
                 $name(hex_of(bytes))
             }
 
-            /// The 40 digits.
+            /// Returns the 40 digits.
             pub fn as_bytes(&self) -> &[u8; 40] {
                 &self.0
             }
 
-            /// The 40 digits as text.
+            /// Returns the 40 digits as text.
             pub fn as_str(&self) -> &str {
                 std::str::from_utf8(&self.0).unwrap_or_default()
             }
@@ -88,25 +88,25 @@ macro_rules! hex40_id {
 }
 
 hex40_id! {
-    /// The identity of one history, as Redis' replication names it (`master_replid`).
+    /// Redis' identifier for one replication history (`master_replid`).
     ReplId, "a replid"
 }
 hex40_id! {
-    /// The identity of one redis-server *process* (`run_id` of `INFO server`).
+    /// Redis' identifier for one redis-server *process* (`run_id` of `INFO server`).
     RunId, "a run_id"
 }
 
-/// The identity of a journal cluster, minted at bootstrap.
+/// The identifier of a journal cluster, created at bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId([u8; 16]);
 
 impl ClusterId {
-    /// An id of 16 random bytes.
+    /// Creates an id from 16 random bytes.
     pub const fn new(bytes: [u8; 16]) -> Self {
         ClusterId(bytes)
     }
 
-    /// The 16 bytes, as they go to disk.
+    /// Returns the 16 bytes, as they are stored on disk.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -150,12 +150,12 @@ macro_rules! number_id {
         pub struct $name(u64);
 
         impl $name {
-            /// The id `n`; `None` for 0, which stands for nobody on disk and wire.
+            /// Returns the id `n`, or `None` for 0, which means "no id" on disk and wire.
             pub const fn new(n: u64) -> Option<Self> {
                 if n == 0 { None } else { Some($name(n)) }
             }
 
-            /// The number, never 0.
+            /// Returns the number, which is never 0.
             pub const fn get(self) -> u64 {
                 self.0
             }
@@ -170,12 +170,12 @@ macro_rules! number_id {
 }
 
 number_id! {
-    /// The Raft identity of a journal node: an *incarnation*, minted when its data directory is formatted,
-    /// so that a node that lost its disk can't vote under what it had promised before (H6).
+    /// The Raft id of a journal node. Formatting a data directory creates a new id, so a node that lost its disk can't vote under an id
+    /// whose earlier votes it has forgotten (H6).
     NodeId
 }
 number_id! {
-    /// The identity of a writer *process*, random at each start, so that a lease binds one process (H14).
+    /// The identifier of a writer *process*. It is random at each start, so a lease belongs to one process (H14).
     HolderId
 }
 
@@ -184,7 +184,7 @@ number_id! {
 pub struct JournalName(String);
 
 impl JournalName {
-    /// The journal that is meant where none is named.
+    /// The journal that applies if none is named.
     pub const DEFAULT: &str = "default";
 
     /// Parses a name: 1 to 64 of `a-z`, `0-9`, `-`.
@@ -205,7 +205,7 @@ impl JournalName {
         Ok(JournalName(s.to_owned()))
     }
 
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,179 +1,171 @@
-//! Every limit of the system, with its unit and its reason. A limit that a user may set has its default here.
+//! The shared limits, each with its unit and its reason. A limit that a user may set has its default here.
 
 use std::time::Duration;
 
-/// Payload of one entry at most, bytes. Coalescing beyond 64 KB lost 26 % in the lab; a larger group
-/// travels as fragments.
+/// The maximum payload of one entry. Coalescing beyond 64 KB lost 26 % in the lab. A larger transaction travels as fragments.
 pub const ENTRY_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
-/// What a node accepts as one entry's payload, bytes: larger than what our own clients send, so that the two
-/// can change one after the other.
+/// The maximum payload that a node accepts in one entry. It exceeds what Redoubt's clients send, so that the two limits can be changed one
+/// after the other.
 pub const ENTRY_PAYLOAD_BYTES_ACCEPTED: usize = 1024 * 1024;
-/// Entries that an append stream keeps unanswered at most. About eight of 64 KB saturated the lab's disks;
-/// small entries want a few more. Must stay below [`RETRY_BOUNDARIES`].
+/// The maximum number of unanswered entries on an append stream. About eight entries of 64 KB saturated the lab's disks, and small entries
+/// need a few more. It must stay below [`RETRY_BOUNDARIES`].
 pub const APPEND_WINDOW_ENTRIES: usize = 32;
-/// Unanswered bytes of an append stream at most.
+/// The maximum number of unanswered bytes on an append stream.
 pub const APPEND_WINDOW_BYTES: usize = 4 * 1024 * 1024;
-/// Boundaries of admitted entries of the current epoch that admission remembers, to recognise a retry.
+/// The number of entry boundaries of the current epoch that admission remembers, to recognise a retry.
 pub const RETRY_BOUNDARIES: usize = 1024;
-/// Bytes captured and not committed at which the proxy stops reading from clients. Well below the default
-/// backlog set by the proxy (256 MB) and the replica output limit (256 MB), so that capture never has to
-/// be cut.
+/// The number of captured, uncommitted bytes at which the proxy stops reading from clients. It is well below the default backlog that the
+/// proxy sets (256 MB) and the replica output limit (256 MB), so the master never has to disconnect capture.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// `repl-backlog-size` that the proxy sets while its server is still a replica, bytes (H13).
+/// The `repl-backlog-size` that the proxy sets while its server is still a replica (H13).
 pub const BACKLOG_BYTES: u64 = 256 * 1024 * 1024;
-/// Overlap that is compared when capture begins, bytes at most (H16). Clients wait meanwhile, and each small write costs a message: a megabyte
-/// of them takes longer than a whole handover may.
+/// The maximum overlap that is compared when capture begins (H16). Clients wait meanwhile, and each small write costs a message. A megabyte
+/// of such writes would take longer than a whole handover may.
 pub const OVERLAP_BYTES_MAX: u64 = 64 * 1024;
 
-/// Depth of nested RESP aggregates at most in what is decoded, not only passed on: 7 is the deepest that a stock server
-/// sends by itself.
+/// The maximum nesting depth of a RESP value that is decoded rather than only forwarded. A stock server by itself sends at most 7 levels.
 pub const RESP_DEPTH_MAX: usize = 32;
-/// Depth of nested aggregates at most in an answer that is passed on. Deeper than any script's: those end at Lua's stack limit,
-/// at 7,995 on Redis 7.0. A level costs 16 bytes while it is open.
+/// The maximum nesting depth of a forwarded reply. No script can exceed it, because Lua's stack limits scripts, to 7,995 levels on Redis
+/// 7.0. An open level costs 16 bytes.
 pub const REPLY_DEPTH_MAX: usize = 10_000;
-/// Arguments of one command at most, as servers have it. Nothing is kept of each.
+/// The maximum number of arguments of one command, as in the servers. The scanners keep no state per argument.
 pub const RESP_ELEMENTS_MAX: u64 = i32::MAX as u64;
-/// Length of one argument of a command at most, bytes. A server's own limit is less by default (`proto-max-bulk-len`, 512 MB),
-/// may be set to more, and is the server's to tell: what it takes must be readable in its stream.
+/// The maximum length of one argument. A server's own limit (`proto-max-bulk-len`) is 512 MB by default, but can be raised. The server
+/// enforces that limit, and Redoubt must be able to read any accepted argument in the stream.
 pub const BULK_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
-/// Length of one inline command or header line at most, bytes, as in Redis (`PROTO_INLINE_MAX_SIZE`).
+/// The maximum length of an inline command or a header line, as in Redis (`PROTO_INLINE_MAX_SIZE`).
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a client's unfinished command that are held before its head is passed on and the rest streams.
+/// The number of bytes of a client's unfinished command that are buffered. Beyond that, the head is passed on and the rest is streamed.
 pub const REQUEST_HOLD_BYTES_MAX: usize = 64 * 1024;
-/// Arguments of a client's command that are inspected at most: enough for `CLIENT KILL` and `DEBUG` forms.
+/// The maximum number of a command's arguments that are inspected. It suffices for the forms of `CLIENT KILL` and `DEBUG`.
 pub const REQUEST_HEAD_ARGS_MAX: usize = 8;
-/// Bytes of one argument that are inspected at most. Nothing that is refused is named by a longer word.
+/// The maximum number of bytes of one argument that are inspected. No refusal depends on a longer word.
 pub const REQUEST_HEAD_ARG_BYTES_MAX: usize = 1024;
-/// Elements of one aggregate in a server's answer at most. Answers pass through unheld, so this bounds
-/// nothing but nonsense: a set of ten million members is a lawful answer.
+/// The maximum number of elements of one aggregate in a reply. Replies are streamed, so this only rejects nonsense: a set of ten million
+/// members is a valid reply.
 pub const REPLY_ELEMENTS_MAX: u64 = i32::MAX as u64;
-/// Length of one bulk string in a server's answer at most, bytes: above [`BULK_BYTES_MAX`], since a DUMP is
-/// longer than the values in it.
+/// The maximum length of one bulk string in a reply. It exceeds [`BULK_BYTES_MAX`], because a DUMP is longer than the values in it.
 pub const REPLY_BULK_BYTES_MAX: u64 = 4 * BULK_BYTES_MAX;
-/// Bytes of one request in a replica's handshake at most.
+/// The maximum size of one request in a replica's handshake.
 pub const HANDSHAKE_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
-/// Largest gRPC message that is decoded, bytes: an entry or a Raft batch with room for its envelope.
+/// The maximum size of a decoded gRPC message: an entry or a Raft batch, plus its envelope.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of entries in one Raft AppendEntries at most.
+/// The maximum total size of the entries in one Raft AppendEntries.
 pub const RAFT_BATCH_BYTES_MAX: usize = 1024 * 1024;
 
-/// How long a writer's lease lasts by default. Longer than a typical pause (a fork, a stall of the page cache), so that a
-/// healthy proxy hardly ever loses it; it is also what another cell waits for at most when one dies.
+/// The default duration of a writer's lease. It exceeds a typical pause (a fork, a stall of the page cache), so a healthy proxy hardly ever
+/// loses it. It is also the longest time that another cell waits after the writer dies.
 pub const LEASE: Duration = Duration::from_millis(1500);
-/// Subtracted from the lease by its holder: covers clock rate difference between two machines.
+/// The time that the holder subtracts from its lease, to cover the difference in clock rate between two machines.
 pub const LEASE_MARGIN: Duration = Duration::from_millis(150);
-/// How often the holder renews, so that two renewals in a row may be lost.
+/// The interval between lease renewals. It allows two renewals in a row to be lost.
 pub const LEASE_RENEW_EVERY: Duration = Duration::from_millis(375);
-/// How long a reply may be held before its connection is closed instead. Longer than an election
-/// ([`ELECTION_TIMEOUT_MAX`] twice) and a lease together.
+/// How long a reply may be held before its connection is closed instead. It exceeds an election (twice [`ELECTION_TIMEOUT_MAX`]) plus a
+/// lease.
 pub const RELEASE_DEADLINE: Duration = Duration::from_secs(15);
 
-/// Raft: interval of heartbeats. Heartbeat answers wait behind a follower's pending flush, so it must be
-/// well above an fsync.
+/// The interval between Raft heartbeats. A heartbeat's response waits for a follower's pending flush, so this must be much longer than an
+/// fsync.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Raft: a node that hears no leader waits for the longest election timeout, during which it votes for nobody, and then for a random
-/// time between the two before it stands for election. So four heartbeats may be lost, and nothing is written for 1.6 s when a leader dies.
+/// The minimum Raft election timeout. A node that hears no leader first waits for the maximum timeout, and grants no vote meanwhile. It
+/// then waits for a random time between the minimum and the maximum before it stands for election. So four heartbeats may be lost, and
+/// writes stop for 1.6 s when a leader dies.
 pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// See [`ELECTION_TIMEOUT_MIN`].
+/// The maximum Raft election timeout. See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
 
-/// Deadline of a single unary RPC. Every RPC has one.
+/// The deadline of a single unary RPC. Every RPC has a deadline.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(2);
-/// Silence on a tail after which its reader tries another node. The node sends a mark at least every
-/// [`TAIL_MARK_EVERY`].
+/// How long a tail may be silent before its reader tries another node. The node sends a mark at least every [`TAIL_MARK_EVERY`].
 pub const TAIL_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How often a tail without new bytes sends a mark.
 pub const TAIL_MARK_EVERY: Duration = Duration::from_millis(1000);
 /// How often `REPLCONF ACK` is repeated (H12); a stock master drops a replica after `repl-timeout`.
 pub const ACK_EVERY: Duration = Duration::from_millis(1000);
 
-/// HTTP/2 window of one stream, bytes: a tail or an append stream must not wait for window updates on a
-/// loaded link.
+/// The HTTP/2 window of one stream. A tail or an append stream must not wait for window updates on a loaded link.
 pub const GRPC_STREAM_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// HTTP/2 window of one connection, bytes.
+/// The HTTP/2 window of one connection.
 pub const GRPC_CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
-/// HTTP/2 frame at most, bytes: a large entry in frames of the default 16 KB costs a wake-up each.
+/// The maximum size of an HTTP/2 frame. With the default of 16 KB, a large entry would cost a wake-up for each frame.
 pub const GRPC_FRAME_BYTES_MAX: u32 = 1024 * 1024;
 /// Deadline of one TCP connection attempt from client to node.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
-/// How often a connection is pinged, so that a host that vanished is noticed also by an idle stream.
+/// The interval between pings on a connection, so that even an idle stream notices a vanished host.
 pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 /// How long a ping may stay unanswered.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a TCP connection is idle before the operating system asks whether its other side is there: well below what
-/// routers forget after, and far from costing anything.
+/// How long a TCP connection is idle before the operating system probes its peer. It is well below the time after which routers forget a
+/// connection, and costs almost nothing.
 pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-/// How often that is asked while there is no answer.
+/// The interval between unanswered TCP keepalive probes.
 pub const TCP_KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
-/// How often that is asked at most before the connection fails.
+/// The number of unanswered TCP keepalive probes after which the connection fails.
 pub const TCP_KEEPALIVE_PROBES: u32 = 3;
-/// How long a node is left alone after its first failure; doubled with each further one.
+/// How long a client backs off from a node after its first failure. It doubles with each further failure.
 pub const MASK_MIN: Duration = Duration::from_millis(50);
-/// How long a failing node is left alone at most. Short, since a node that is back may be the one that makes
-/// the quorum, and connections wait for it.
+/// The longest backoff from a failing node. It is short, because a recovered node may be needed for the quorum, and connections wait for
+/// it.
 pub const MASK_MAX: Duration = Duration::from_secs(2);
-/// Pause between two rounds of asking every node, at first; doubled with each further round.
+/// The first pause between two rounds of trying every node. It doubles with each further round.
 pub const ROUND_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Pause between two rounds of asking every node at most.
+/// The longest pause between two rounds of trying every node.
 pub const ROUND_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Silence on an append stream with unanswered entries after which it is broken off and another node is
-/// asked: by then an election is over, and sooner would send the same bytes twice at every slow fsync.
+/// How long an append stream with unanswered entries may be silent before the client tries another node. An election is over by then. A
+/// shorter time would resend the same bytes at every slow fsync.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_millis(2000);
-/// How long a tail stands still before it asks a quorum whether its node is cut off. Rare enough to cost nothing
-/// on an idle journal.
+/// How long a tail may make no progress before it asks a quorum whether its node is cut off. This is rare enough to cost nothing on an idle
+/// journal.
 pub const TAIL_DOUBT_AFTER: Duration = Duration::from_secs(5);
-/// Verified bytes that a tail reads ahead of its consumer at most.
+/// The maximum number of verified bytes that a tail reads ahead of its consumer.
 pub const TAIL_PREFETCH_BYTES: usize = 1024 * 1024;
-/// HTTP/2 window of a tail's own connection, bytes: with [`TAIL_PREFETCH_BYTES`] what a consumer that does not read
-/// costs, and 2 MB for each round trip is faster than a replica.
+/// The HTTP/2 window of a tail's connection. A stalled consumer costs this much memory plus [`TAIL_PREFETCH_BYTES`]. At 2 MB per round
+/// trip, a tail is faster than a replica.
 pub const TAIL_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 
-/// Reply bytes of one client that are held or not yet taken by it, at which its server connection is not
-/// read any more. A larger reply passes in pieces; each waits for one fence, so this is also what a big value
-/// moves per fence.
+/// The number of one client's held or unread reply bytes at which the proxy stops reading that client's server connection. A larger reply
+/// passes in pieces, and each piece waits for a barrier. So this is also how much of a large value moves per barrier.
 pub const CLIENT_HELD_BYTES_MAX: usize = 256 * 1024;
-/// Pieces of one client's replies that wait for different fences at most: bounds what tiny pushes cost.
+/// The maximum number of one client's reply pieces that wait for different barriers. It bounds the cost of tiny pushes.
 pub const CLIENT_HELD_PIECES_MAX: usize = 1024;
-/// Batches of replies with a fence point that wait for their commit, at which the newest are taken together:
-/// a long outage of the journal must not make the hold grow, however many clients come and go.
+/// The number of reply batches that have a barrier offset and wait for a commit, at which the newest are merged. This keeps memory from
+/// growing during a long outage of the journal, however many clients come and go.
 pub const HOLD_BATCHES_MAX: usize = 4096;
-/// An answer at most, bytes, from which what concerns the proxy alone is left out; a larger one passes as it is. What
-/// `CLIENT LIST` tells of 10,000 clients is a quarter of it.
+/// The maximum size of a reply from which the proxy removes its own commands and connections. A larger reply passes unchanged. `CLIENT
+/// LIST` for 10,000 clients is a quarter of this size.
 pub const REDACTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long a client's requests behind a `CLIENT PAUSE` wait for its answer, without which nothing is paused. Longer than any
-/// answer takes; none comes to who wants no answers, or may not pause.
+/// How long the requests after a client's `CLIENT PAUSE` wait for its reply, which starts the pause. It is longer than any such reply
+/// takes. None arrives if the client has turned replies off, or may not pause.
 pub const PAUSE_ANSWER_MAX: Duration = Duration::from_millis(200);
-/// Rounds of reads and writes that one client gets before others have their turn: with the reads above, about
-/// a millisecond.
+/// The number of rounds of reads and writes that one client gets before others have their turn. With the read sizes in this file, that is
+/// about a millisecond.
 pub const CLIENT_ROUNDS_MAX: usize = 8;
-/// Request bytes of one client that its server has not taken, at which the client is not read any more.
+/// The number of one client's request bytes that its server has not accepted, at which the proxy stops reading from the client.
 pub const CLIENT_OUTBOUND_BYTES_MAX: usize = 64 * 1024;
-/// Read at once from a client or its server connection, bytes, at first.
+/// The initial size of a read from a client or its server connection.
 pub const CLIENT_READ_BYTES_MIN: usize = 16 * 1024;
-/// Read at once at most, bytes: reached by doubling while reads fill what they are given.
+/// The maximum size of such a read. The size doubles while reads fill their buffer.
 pub const CLIENT_READ_BYTES_MAX: usize = 128 * 1024;
-/// How long a client that is told of its error may take to read it before the connection is closed: closing
-/// with unread input would reset the connection, and the text be lost.
+/// How long a client may take to read a final error before its connection is closed. Closing with unread input would reset the connection
+/// and lose the text.
 pub const CLIENT_LINGER: Duration = Duration::from_millis(250);
-/// Bytes of commands that clients who share a connection send at once, at which the rest of them waits for the next
-/// flight.
+/// The size of a pipeline batch on a shared connection at which further commands wait for the next batch.
 pub const FLIGHT_BYTES_MAX: usize = 256 * 1024;
-/// Flights whose fence is not answered at most. One more than one, so that the server has work while answers are handed
-/// out; each further one would make them smaller, and cost a fence more.
+/// The maximum number of pipeline batches whose barrier is unanswered. With two, the server has work while replies are distributed. More
+/// would make the batches smaller, and each would cost another barrier.
 pub const FLIGHTS_IN_THE_AIR_MAX: usize = 2;
-/// What keys are told apart by when it is asked whether an uncommitted effect touched one: a power of two. With a thousand
-/// uncommitted effects of three arguments each, one read in twenty waits in vain; takes 512 KiB.
+/// The number of hash slots that record which keys uncommitted effects have touched. It must be a power of two. With a thousand uncommitted
+/// effects of three arguments each, one read in twenty waits needlessly. The slots take 512 KiB.
 pub const TOUCHED_SLOTS: usize = 64 * 1024;
-/// Commands of one client of a shared connection that are unanswered at once, at first: how large its answers are is not known
-/// then, and each has to be kept until its flight's last one is there.
+/// The initial limit on a shared client's unanswered commands. It is low because the size of the client's replies is still unknown, and
+/// each reply must be buffered until its pipeline batch is complete.
 pub const GUEST_UNANSWERED_FIRST: usize = 8;
-/// Commands of one client of a shared connection that are unanswered at once at most: with small answers one more for each. A
-/// few flights' worth; a surprise of that many large answers still has to be kept.
+/// The highest limit on a shared client's unanswered commands, enough for a few pipeline batches. The limit grows by one with each small
+/// reply. If that many replies turn out to be large, they must still be buffered.
 pub const GUEST_UNANSWERED_MAX: usize = 256;
-/// An answer larger than this gives its client a connection of its own, where the server is read no faster than the client
-/// takes what it gets.
+/// A larger reply moves its client to a dedicated connection, where the proxy reads from the server no faster than the client reads.
 pub const GUEST_ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// The default budget for the unread replies of all of a proxy's clients, in bytes: half of the memory that a cell needs beside
 /// its server.
@@ -181,65 +173,64 @@ pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The limit for all buffered replies, in bytes, including those that clients are reading. It is twice the largest value, so that a
 /// client can read such a value.
 pub const OUTBOXES_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// For how long nothing can be sent over a shared connection before it is looked what those who wait want to say: longer than
-/// an ordinary flight, short beside a person who wants to end a script.
+/// How long a shared connection may be blocked before the proxy inspects the commands of the waiting clients. It is longer than an ordinary
+/// pipeline batch, and short for a person who wants to kill a script.
 pub const STALL_AFTER: Duration = Duration::from_millis(20);
-/// How often a fence is asked for on a shared connection that nobody uses, so that a server's `timeout` does not close it.
+/// The interval between barriers on an idle shared connection, so that a server's `timeout` does not close it.
 pub const SHARED_FENCE_EVERY: Duration = Duration::from_secs(3);
-/// Connections that are kept for clients who will need one of their own. More than one, since none can be made while a script
-/// keeps the server busy, and the last is kept for whoever wants to end that.
+/// The number of spare connections for clients that will need a dedicated one. There are several, because none can be opened while a script
+/// keeps the server busy. The last is reserved for a client that wants to kill the script.
 pub const SPARES_MAX: usize = 3;
-/// Files that a proxy opens beside its clients' connections, and theirs to the server: to journal, server and replay, also
-/// while the old ones end, and one for a client that is told that there are too many.
+/// The number of files that a proxy opens besides the connections from and for its clients. It covers those to the journal, the server and
+/// the replay, even while old ones are closing, and one to refuse a client when there are too many.
 pub const OTHER_OPEN_FILES: u64 = 100;
-/// Clients that wait to be taken in at most.
+/// The maximum number of clients that wait to be admitted.
 pub const ARRIVALS_MAX: usize = 128;
-/// Request bytes that all clients pass on between two fences at most. Far less than [`UNCOMMITTED_BYTES_MAX`], which is
-/// only compared with what a fence told; a fence takes well below a millisecond, so that it slows nobody down.
+/// The maximum number of request bytes that all clients forward between two barriers. It is far below [`UNCOMMITTED_BYTES_MAX`], which is
+/// checked only against a barrier's offset. A barrier takes well under a millisecond, so this limit slows no client.
 pub const PASSED_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Pause after a failed accept (no file descriptors left), which would fail again at once.
+/// The pause after a failed accept. Without free file descriptors, the next accept would fail at once.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Deadline for connecting to the server and asking who it is, once.
+/// The deadline of one attempt to connect to the server and check its identity.
 pub const PROVE_DEADLINE: Duration = Duration::from_secs(2);
-/// Pause before the server is asked again: after `-BUSY`, and after a failed connection.
+/// The pause before the server is tried again after `-BUSY` or a failed connection.
 pub const UPSTREAM_RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How long a fence may stay unanswered before its connection is given up. Longer than ordinary slow commands,
-/// which hold up every connection alike.
+/// How long a barrier may stay unanswered before its connection is abandoned. It is longer than ordinary slow commands, which delay all
+/// connections equally.
 pub const FENCE_ANSWER_MAX: Duration = Duration::from_secs(5);
-/// A password in a file at most, bytes: far more than anybody has, so that a wrong path is told as that.
+/// The maximum size of a password file. It far exceeds any real password, so a larger file indicates a wrong path.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
-/// How often it is told that the server does not let the proxy in: each new connection finds that out.
+/// The interval between log messages about the server refusing the proxy's login. Otherwise each new connection would log one.
 pub const REFUSED_LOGIN_TOLD_EVERY: Duration = Duration::from_secs(10);
-/// How long clients may take to get the answers to what they had sent when the proxy is told to stop. Longer than a commit and
-/// an ordinary slow command; with what follows (the last captured bytes, the lease) well below the time that supervisors give
-/// a process to end.
+/// How long clients may take to receive their outstanding replies when the proxy is asked to stop. It exceeds a commit and an ordinary slow
+/// command. Even with the later steps (the last captured bytes, the lease), it is well below the time that supervisors give a process to
+/// exit.
 pub const DRAIN_CLIENTS_MAX: Duration = Duration::from_secs(5);
-/// How long a command that may wait for ever may do so once the proxy is told to stop. Far longer than the server takes for
-/// one that finds what it wants.
+/// How long a blocking command may keep waiting once the proxy is asked to stop. It is far longer than such a command takes when its data
+/// is available.
 pub const DRAIN_WAITING_MAX: Duration = Duration::from_millis(300);
-/// How long a client may take for what comes before its first command, a TLS handshake and the PROXY protocol's header
-/// together: as long as `redis-server` gives for the former.
+/// The time limit for a client's TLS handshake and PROXY protocol header together. It equals the time that `redis-server` allows for the
+/// handshake.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
-/// Connections whose handshake is under way at most; further ones wait to be accepted.
+/// The maximum number of handshakes in progress. Further connections wait to be accepted.
 pub const HANDSHAKES_MAX: usize = 1024;
-/// A file of certificates or a key at most, bytes: bundles of all public authorities have some 200 KB.
+/// The maximum size of a certificate or key file. A bundle of all public CAs has about 200 KB.
 pub const PEM_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes behind the fixed part of a PROXY protocol header at most: addresses, and what a load balancer adds about its own
-/// TLS.
+/// The maximum size of a PROXY protocol header after its fixed part: the addresses, and a load balancer's details about its own TLS.
 pub const PROXY_HEADER_BYTES_MAX: usize = 4096;
 
-/// Bytes of one chunk of a base on its way; on disk each has a checksum of its own.
+/// The size of one chunk of a base in transfer. On disk, each chunk has its own checksum.
 pub const BASE_CHUNK_BYTES: usize = 256 * 1024;
-/// A base's transfer is given up, and tried elsewhere or later, after a silence of this: a node that syncs a chunk to a slow disk says
-/// nothing meanwhile.
+/// How long a base's transfer may be silent before it is retried elsewhere or later. A node sends nothing while it syncs a chunk to a slow
+/// disk.
 pub const BASE_SILENCE_MAX: Duration = Duration::from_secs(15);
-/// How often a replay tells the leader that it could fold, or how far it is.
+/// The interval at which a replay offers the leader to compact, or reports its progress.
 pub const FOLD_OFFER_EVERY: Duration = Duration::from_millis(1000);
 
-/// Connections that ask for metrics at a time at most; further ones wait. One monitoring needs one.
+/// The maximum number of metrics pages that are built at once. Further requests wait. Each monitoring system needs one.
 pub const METRICS_CONNECTIONS_MAX: usize = 16;
-/// How long one of them may last: as long as Prometheus waits for an answer.
+/// How long a connection to the metrics port may last. It equals the time that Prometheus waits for a response.
 pub const METRICS_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Named journals on one set of nodes at most.
+/// The maximum number of named journals on one set of nodes.
 pub const JOURNALS_MAX: usize = 1000;

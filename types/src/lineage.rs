@@ -1,4 +1,4 @@
-//! Lineage: the replids that one history had, and where each began.
+//! The lineage: the replids of one history, and the offset where each began.
 
 use crate::{Epoch, Offset, ReplId};
 
@@ -9,17 +9,17 @@ pub struct LineageStep {
     pub replid: ReplId,
     /// The offset from which bytes were written under it.
     pub from: Offset,
-    /// The writer's epoch that introduced it; `None` for the one minted at bootstrap.
+    /// The writer's epoch that introduced it, or `None` for the replid created at bootstrap.
     pub epoch: Option<Epoch>,
 }
 
-/// Why a step was refused.
+/// The reason that a step was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineageError {
     /// The step does not begin at the journal's tail.
     #[error("a replid must begin at the journal's tail {tail}, not at {from}")]
     NotAtTail {
-        /// Where it was said to begin.
+        /// The step's start offset.
         from: Offset,
         /// The journal's tail.
         tail: Offset,
@@ -32,10 +32,10 @@ pub enum LineageError {
     Known(ReplId),
 }
 
-/// The replids of one history, oldest first; never empty.
+/// The replids of one history, oldest first. It is never empty.
 ///
-/// A replid is *valid* for every offset up to its end, also for those before its `from`: a server promoted
-/// from X at N keeps X as its second id and its data up to N is the same under either name (H15).
+/// A replid is *valid* for every offset up to its end, including offsets before its `from`. A server promoted from X at N keeps X as its
+/// second id, and its data up to N is the same under either replid (H15).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
     first: LineageStep,
@@ -43,7 +43,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage of an empty journal.
+    /// Creates the lineage of an empty journal.
     pub fn new(first: ReplId) -> Self {
         Lineage {
             first: LineageStep {
@@ -55,8 +55,8 @@ impl Lineage {
         }
     }
 
-    /// A lineage from its steps, oldest first, as they came from disk or wire; `None` if there are none or
-    /// their offsets go backwards.
+    /// Builds a lineage from steps that were read from disk or wire, oldest first. Returns `None` if there are none, or their offsets go
+    /// backwards.
     pub fn from_steps(steps: &[LineageStep]) -> Option<Self> {
         let (first, later) = steps.split_first()?;
         if steps.windows(2).any(|w| w[0].from > w[1].from) {
@@ -68,25 +68,24 @@ impl Lineage {
         })
     }
 
-    /// The newest replid: the only one that bytes may be appended under, and the one that every answer to a
-    /// PSYNC names.
+    /// Returns the newest step. Bytes may be appended only under its replid, and every answer to a PSYNC names that replid.
     pub fn last(&self) -> &LineageStep {
         self.later.last().unwrap_or(&self.first)
     }
 
-    /// All steps, oldest first.
+    /// Returns all steps, oldest first.
     pub fn steps(&self) -> impl ExactSizeIterator<Item = &LineageStep> + DoubleEndedIterator {
         (0..self.len()).map(|i| if i == 0 { &self.first } else { &self.later[i - 1] })
     }
 
-    /// How many replids there have been, at least 1.
+    /// Returns the number of replids, which is at least 1.
     #[expect(clippy::len_without_is_empty, reason = "a lineage is never empty")]
     pub fn len(&self) -> usize {
         1 + self.later.len()
     }
 
-    /// The end of what is valid under `replid` (exclusive): where its successor begins, or the tail.
-    /// `None` if the replid is not of this history.
+    /// Returns the exclusive end of the range in which `replid` is valid: its successor's start, or else `tail`. Returns `None` if the
+    /// replid is not in this lineage.
     pub fn end_of(&self, replid: &ReplId, tail: Offset) -> Option<Offset> {
         let at = self.steps().position(|s| s.replid == *replid)?;
         Some(self.later.get(at).map_or(tail, |next| next.from))
@@ -95,8 +94,7 @@ impl Lineage {
     /// Adds the replid of `step.epoch`, which must begin at the journal's tail.
     ///
     /// # Errors
-    /// When it begins elsewhere, the epoch has a replid already, or the replid was used before; the lineage
-    /// is then as it was.
+    /// When it begins elsewhere, the epoch already has a replid, or the replid was used before. The lineage is then unchanged.
     pub fn push(&mut self, step: LineageStep, tail: Offset) -> Result<(), LineageError> {
         if step.from != tail {
             return Err(LineageError::NotAtTail {

@@ -1,11 +1,11 @@
-//! Positions in the journal and the two clocks that order its writers.
+//! Positions in the journal, database numbers, epochs and wall-clock times.
 
 use std::fmt;
 
 /// A byte count in the master's replication stream: the journal's offset *is* the replication offset.
 ///
-/// Offset `n` lies behind the `n`-th byte, so the byte at index 0 covers offsets `0..1`. A stock server that
-/// holds everything up to offset `n` asks for byte `n + 1` in `PSYNC`: see [`Offset::psync`].
+/// Offset `n` lies after the `n`-th byte, so the byte at index 0 covers offsets `0..1`. A stock server that holds everything up to offset
+/// `n` asks for byte `n + 1` in `PSYNC`: see [`Offset::psync`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset(u64);
 
@@ -13,17 +13,17 @@ impl Offset {
     /// The beginning of every history.
     pub const ZERO: Offset = Offset(0);
 
-    /// The offset behind `bytes` bytes of stream.
+    /// Returns the offset after `bytes` bytes of the stream.
     pub const fn new(bytes: u64) -> Self {
         Offset(bytes)
     }
 
-    /// Bytes of stream before this offset.
+    /// Returns the number of bytes before this offset.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The offset `bytes` further on.
+    /// Returns the offset that lies `bytes` later.
     ///
     /// # Panics
     /// When the stream would exceed 2^64 bytes, which only a bug can cause.
@@ -35,52 +35,51 @@ impl Offset {
         }
     }
 
-    /// Bytes from `earlier` to here, or `None` when `earlier` is not earlier.
+    /// Returns the number of bytes since `earlier`, or `None` if `earlier` is later.
     pub const fn since(self, earlier: Offset) -> Option<u64> {
         self.0.checked_sub(earlier.0)
     }
 
-    /// The number that stands in `PSYNC replid <n>` and asks for everything after this offset.
+    /// Returns the `n` of `PSYNC replid <n>` that requests everything after this offset.
     pub const fn psync(self) -> u64 {
         self.0 + 1
     }
 
-    /// The offset that a `PSYNC replid <n>` already holds: the inverse of [`Offset::psync`].
-    /// `None` for numbers below 1, which name no byte.
+    /// Returns the offset that the sender of `PSYNC replid <n>` already holds. This is the inverse of [`Offset::psync`]. Returns `None` for
+    /// numbers below 1, which name no byte.
     pub const fn from_psync(n: i64) -> Option<Self> {
         if n < 1 { None } else { Some(Offset(n as u64 - 1)) }
     }
 }
 
-/// A dense count of groups: the first group of a journal has txid 1.
+/// A transaction's sequence number. A journal's txids start at 1 and have no gaps.
 ///
-/// A *group* is one top-level command of the stream (SELECT, PING and REPLCONF GETACK too) or one
-/// `MULTI … EXEC`.
+/// A *transaction* is one top-level command of the stream (including SELECT, PING and REPLCONF GETACK), or one `MULTI … EXEC`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Txid(u64);
 
 impl Txid {
-    /// The txid of a journal's first group.
+    /// The txid of a journal's first transaction.
     pub const FIRST: Txid = Txid(1);
 
-    /// The txid of the `n`-th group, counting from 1; `None` for 0.
+    /// Returns the txid of the `n`-th transaction, counted from 1, or `None` for 0.
     pub const fn new(n: u64) -> Option<Self> {
         if n == 0 { None } else { Some(Txid(n)) }
     }
 
-    /// The count, 1 for the first group.
+    /// Returns the number, which is 1 for the first transaction.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The txid `groups` later.
+    /// Returns the txid that lies `groups` transactions later.
     #[must_use]
     pub const fn advance(self, groups: u64) -> Self {
         Txid(self.0 + groups)
     }
 }
 
-/// The incarnation of the *writer*. A higher epoch fences the lower ones for ever. The first is 1.
+/// A *writer's* number, counted from 1. A higher epoch permanently fences all lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(u64);
 
@@ -88,17 +87,17 @@ impl Epoch {
     /// The epoch of a journal's first writer.
     pub const FIRST: Epoch = Epoch(1);
 
-    /// Epoch `n`; `None` for 0, which no writer ever held.
+    /// Returns epoch `n`, or `None` for 0, which no writer ever holds.
     pub const fn new(n: u64) -> Option<Self> {
         if n == 0 { None } else { Some(Epoch(n)) }
     }
 
-    /// The number, 1 for the first writer.
+    /// Returns the number, which is 1 for the first writer.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The epoch that fences this one.
+    /// Returns the next epoch, which fences this one.
     #[must_use]
     pub const fn next(self) -> Self {
         Epoch(self.0 + 1)
@@ -110,29 +109,29 @@ impl Epoch {
 pub struct Db(u32);
 
 impl Db {
-    /// Database `n`.
+    /// Returns database `n`.
     pub const fn new(n: u32) -> Self {
         Db(n)
     }
 
-    /// The number.
+    /// Returns the number.
     pub const fn get(self) -> u32 {
         self.0
     }
 }
 
-/// Milliseconds since the Unix epoch, by some machine's wall clock. Carried for people and for
-/// point-in-time restore; nothing about safety is ever decided by comparing two of these.
+/// Milliseconds since the Unix epoch, by some machine's wall clock. It serves display and point-in-time restore. No safety decision
+/// compares two wall times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(u64);
 
 impl WallTime {
-    /// A time `ms` milliseconds after the Unix epoch.
+    /// Returns the time `ms` milliseconds after the Unix epoch.
     pub const fn from_ms(ms: u64) -> Self {
         WallTime(ms)
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     pub const fn ms(self) -> u64 {
         self.0
     }

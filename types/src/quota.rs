@@ -1,4 +1,4 @@
-//! How much of its nodes one journal may use.
+//! Limits on the node resources that one journal may use.
 
 /// A journal's limits. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// The lowest disk quota. A log is trimmed by whole editlogs, so it needs room for several.
+    /// The lowest disk quota. A log is trimmed by whole editlogs, so it needs space for several.
     pub const DISK_BYTES_MIN: u64 = 32 * 1024 * 1024;
     /// The lowest rate. It keeps a number without a unit from stopping a master.
     pub const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;

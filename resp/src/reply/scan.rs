@@ -1,30 +1,30 @@
-//! The boundary scanner of replies.
+//! Finds the boundaries of replies.
 
 use super::{FrameEnd, ReplyError};
 use crate::number::{Digits, whole_header};
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_DEPTH_MAX, REPLY_ELEMENTS_MAX, RESP_DEPTH_MAX};
 
-/// Where in a frame the scanner stands.
+/// The scanner's position within a frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     /// Before a value's type byte.
     #[default]
     Start,
-    /// Within a line whose content does not matter; of any length, since nothing of it is kept.
+    /// Within a line whose content is ignored. It may have any length, because it is not stored.
     Line,
-    /// Behind the CR of such a line.
+    /// After the CR of such a line.
     LineLf,
     /// Within the length of a string or aggregate of this type.
     Length(u8, Digits),
-    /// Behind the minus of such a length.
+    /// After the minus sign of such a length.
     Minus(u8),
-    /// Behind the `-1` of a null.
+    /// After the `-1` of a null.
     NullCr,
-    /// Behind the CR of a length.
+    /// After the CR of a length.
     LengthLf(u8, u64),
-    /// Within a string of which this many bytes (at least 1) are missing.
+    /// Within a string, with this many bytes (at least 1) left.
     Body(u64),
-    /// Behind a string's last byte.
+    /// After a string's last byte.
     BodyCr,
     /// An error was returned.
     Poisoned,
@@ -34,11 +34,11 @@ enum Phase {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Level {
     left: u64,
-    /// Attributes precede a value and are none themselves.
+    /// Whether this is an attribute, which precedes a value and does not count as one.
     attribute: bool,
 }
 
-/// How many levels there may be.
+/// The maximum nesting depth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DepthMax(usize);
 
@@ -48,27 +48,26 @@ impl Default for DepthMax {
     }
 }
 
-/// A resumable scanner of a server's answers. After an error it is poisoned: every further call returns
-/// [`ReplyError::Poisoned`].
+/// A resumable scanner of a server's replies. After an error it is poisoned: every further call returns [`ReplyError::Poisoned`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplyScanner {
     phase: Phase,
     /// Open aggregates, the outermost first.
     levels: Vec<Level>,
     depth_max: DepthMax,
-    /// Attributes of the next top-level frame were seen.
+    /// Whether attributes of the next top-level frame were seen.
     attributed: bool,
     /// Type of the top-level frame in progress.
     kind: u8,
 }
 
 impl ReplyScanner {
-    /// A scanner at the beginning of a connection.
+    /// Creates a scanner for the start of a connection.
     pub fn new() -> Self {
         ReplyScanner::default()
     }
 
-    /// A scanner for what is decoded afterwards, by a decoder that calls itself for each level.
+    /// Creates a scanner with a low depth limit, for frames that a recursive decoder reads afterwards.
     pub(super) fn shallow() -> Self {
         ReplyScanner {
             depth_max: DepthMax(RESP_DEPTH_MAX),
@@ -76,16 +75,16 @@ impl ReplyScanner {
         }
     }
 
-    /// Whether everything scanned so far is whole frames.
+    /// Whether the input so far ends at a frame boundary.
     pub fn at_boundary(&self) -> bool {
         self.phase == Phase::Start && self.levels.is_empty() && !self.attributed
     }
 
-    /// Goes over `bytes`, which follow those of the last call, and reports the end of every top-level frame
-    /// in order. Takes time linear in `bytes`.
+    /// Scans `bytes`, which follow those of the last call, and reports the end of every top-level frame in order. Takes time linear in
+    /// `bytes`.
     ///
     /// # Errors
-    /// When the bytes can't be a server's answers; the scanner is poisoned then.
+    /// When the bytes are not valid replies. The scanner is then poisoned.
     pub fn scan(&mut self, bytes: &[u8], mut on_frame: impl FnMut(FrameEnd)) -> Result<(), ReplyError> {
         let mut pos = 0;
         while let Some(FrameEnd { end, kind }) = self.next_frame(&bytes[pos..])? {
@@ -95,11 +94,10 @@ impl ReplyScanner {
         Ok(())
     }
 
-    /// Goes over `bytes` up to the end of the first frame that ends there, and not further; over all of them
-    /// if none does.
+    /// Scans `bytes` up to the first end of a frame, or scans all of them if no frame ends.
     ///
     /// # Errors
-    /// As [`ReplyScanner::scan`].
+    /// In the same cases as [`ReplyScanner::scan`].
     pub fn next_frame(&mut self, bytes: &[u8]) -> Result<Option<FrameEnd>, ReplyError> {
         if self.phase == Phase::Poisoned {
             return Err(ReplyError::Poisoned);
@@ -125,12 +123,12 @@ impl ReplyScanner {
         Ok(None)
     }
 
-    /// Ends all scanning: an error was found outside of the scanner.
+    /// Poisons the scanner after an error that was found elsewhere.
     pub(super) fn poison(&mut self) {
         self.phase = Phase::Poisoned;
     }
 
-    /// Consumes at least one of `bytes`, which are not empty: how many, and whether a value ended with them.
+    /// Consumes at least one byte of the non-empty `bytes`. Returns the number consumed, and whether a value ended.
     #[inline(always)]
     fn step(&mut self, bytes: &[u8]) -> Result<(usize, bool), ReplyError> {
         match self.phase {
@@ -171,7 +169,7 @@ impl ReplyScanner {
         }
     }
 
-    /// The line of which `from` bytes are consumed, as far as it is here.
+    /// Consumes the available part of a line, starting at index `from`.
     fn step_line(&mut self, bytes: &[u8], from: usize) -> (usize, bool) {
         let Some(cr) = bytes[from..].iter().position(|b| *b == b'\r').map(|at| from + at) else {
             self.phase = Phase::Line;
@@ -185,7 +183,7 @@ impl ReplyScanner {
         (cr + 1, false)
     }
 
-    /// The phases that only a cut (or an error, or a null) makes visible. Returns whether a value ended.
+    /// The slow path for split input, errors and nulls. Returns whether a value ended.
     #[inline(never)]
     fn step_byte(&mut self, byte: u8) -> Result<bool, ReplyError> {
         let expect = |want: u8, e| if byte == want { Ok(()) } else { Err(e) };
@@ -193,7 +191,7 @@ impl ReplyScanner {
             Phase::Length(kind, digits) => {
                 self.phase = match byte {
                     b'\r' => Phase::LengthLf(kind, digits.value().ok_or(ReplyError::BadLength)?),
-                    // RESP2's nulls; no other type has any.
+                    // Only RESP2's nulls have a negative length.
                     b'-' if digits == Digits::default() && matches!(kind, b'$' | b'*') => Phase::Minus(kind),
                     _ => Phase::Length(kind, digits.push(byte).ok_or(ReplyError::BadLength)?),
                 };
@@ -227,7 +225,7 @@ impl ReplyScanner {
         Ok(false)
     }
 
-    /// Behind the header of a string or aggregate. Returns whether the value ended with it.
+    /// Starts a string or an aggregate after its header. Returns whether the value is already complete.
     fn begin(&mut self, kind: u8, n: u64) -> Result<bool, ReplyError> {
         if matches!(kind, b'$' | b'!' | b'=') {
             check_bulk(n)?;
@@ -261,7 +259,7 @@ impl ReplyScanner {
         };
     }
 
-    /// A value ended: so may the aggregates that it is the last of. Returns whether the top-level frame did.
+    /// Counts a finished value, and closes the aggregates that it completes. Returns whether the top-level frame ended.
     #[inline(always)]
     fn end_value(&mut self) -> bool {
         while let Some(level) = self.levels.last_mut() {
@@ -276,7 +274,7 @@ impl ReplyScanner {
             }
         }
         if self.levels.capacity() > RESP_DEPTH_MAX {
-            // Room for an odd answer's depth is not kept for ever.
+            // Release the memory of an unusually deep reply.
             self.levels = Vec::new();
         }
         self.attributed = false;

@@ -113,7 +113,7 @@ fn what_no_stock_server_sends_is_an_error() {
     assert!(!scanner.at_boundary());
 }
 
-/// An answer as deep as this.
+/// Returns a reply that is nested `depth` levels deep.
 fn nested(depth: usize) -> String {
     format!("{}:1\r\n", "*1\r\n".repeat(depth))
 }
@@ -160,7 +160,7 @@ fn answers_are_decoded_into_values() {
     assert_eq!(items[2], Value::Array(Vec::new()));
     let error = parse("-BUSY now\r\n").unwrap();
     assert_eq!((error.as_error(), error.as_str()), (Some("BUSY now"), None));
-    // It may quote what a client sent.
+    // An error may quote a client's bytes.
     let (error, used) = parse_frame(b"-ERR unknown command 'A', with: '\xff'\r\n+")
         .unwrap()
         .unwrap();
@@ -261,7 +261,7 @@ fn rewriting_and_passing_take_turns_at_boundaries_of_held_lines() {
     assert!(!rewriter.is_holding() && !rewriter.at_boundary());
     let mut out = BytesMut::new();
     let refuse = |_: &[u8]| Some(Bytes::from_static(b"-ERR refused"));
-    // This line began before the refusal went out, so it isn't its answer.
+    // This line began before the refused command was sent, so it is not the reply to it.
     rewriter
         .rewrite(
             b"nown command 'rdbt:1', \r\n-ERR unknown command 'rdbt:1', wi",
@@ -288,7 +288,7 @@ fn rewriting_and_passing_take_turns_at_boundaries_of_held_lines() {
     assert_eq!(rewriter.pass(b"+OK\r\n", |_| {}), Err(ReplyError::Poisoned));
 }
 
-/// Well-formed answers.
+/// Well-formed replies.
 fn any_replies() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let leaf = prop_oneof![
         Just(b"+OK\r\n".to_vec()),
@@ -324,7 +324,7 @@ fn any_replies() -> impl Strategy<Value = Vec<Vec<u8>>> {
 }
 
 proptest! {
-    /// Levels of any kind and number, each with values before and behind the next.
+    /// Any number of levels of any kind, each with values before and after the next level.
     #[test]
     fn an_answer_of_any_depth_ends_where_it_ends(
         levels in prop::collection::vec((prop::sample::select(vec!['*', '~', '>', '%']), 0usize..3, 0usize..3), 0..2_000),

@@ -1,12 +1,11 @@
-//! An answer that we read ourselves (INFO, ROLE, CONFIG GET …), as a small owned tree.
+//! Decodes a reply that Redoubt itself reads (INFO, ROLE, CONFIG GET …) into a small owned tree.
 
 use super::{FrameEnd, ReplyError, ReplyScanner};
 use bytes::Bytes;
 use redis_protocol::{resp2, resp3};
 
-/// One reply. RESP3's types are folded into the few that a reader of answers needs: booleans are `Int`, blob
-/// errors `Error`, verbatim strings `Bulk`, doubles and big numbers `Simple` with their text, sets and pushes
-/// `Array`. Attributes are dropped.
+/// One reply. RESP3's types are mapped to the few that callers need: booleans to `Int`, blob errors to `Error`, verbatim strings to `Bulk`,
+/// doubles and big numbers to `Simple` with their text, and sets and pushes to `Array`. Attributes are dropped.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Value {
     /// A simple string.
@@ -21,12 +20,12 @@ pub enum Value {
     Null,
     /// An array, set or push.
     Array(Vec<Value>),
-    /// A map, in the order of its keys.
+    /// A map, sorted by key.
     Map(Vec<(Value, Value)>),
 }
 
 impl Value {
-    /// The bytes of a simple or bulk string; `None` for anything else, errors included.
+    /// Returns the bytes of a simple or bulk string, or `None` for anything else, including errors.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Simple(text) | Value::Bulk(text) => Some(text),
@@ -34,12 +33,12 @@ impl Value {
         }
     }
 
-    /// The text of a simple or bulk string, if it is UTF-8.
+    /// Returns the text of a simple or bulk string, if it is UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         self.as_bytes().and_then(|text| std::str::from_utf8(text).ok())
     }
 
-    /// The text of an error; what of it is not UTF-8 is cut off.
+    /// Returns the text of an error, up to the first byte that is not valid UTF-8.
     pub fn as_error(&self) -> Option<&str> {
         match self {
             Value::Error(text) => Some(match std::str::from_utf8(text) {
@@ -50,7 +49,7 @@ impl Value {
         }
     }
 
-    /// An integer, also one that came as a string.
+    /// Returns an integer, even if it was sent as a string.
     pub fn as_int(&self) -> Option<i64> {
         match self {
             Value::Int(n) => Some(*n),
@@ -58,7 +57,7 @@ impl Value {
         }
     }
 
-    /// The elements of an array.
+    /// Returns the elements of an array.
     pub fn as_array(&self) -> Option<&[Value]> {
         match self {
             Value::Array(items) => Some(items),
@@ -66,7 +65,7 @@ impl Value {
         }
     }
 
-    /// The value that follows `name` in a map, or in an array of names and values (CONFIG GET under RESP2).
+    /// Returns the value of `name` in a map, or in an array of names and values (CONFIG GET under RESP2).
     pub fn field(&self, name: &str) -> Option<&Value> {
         match self {
             Value::Map(pairs) => pairs
@@ -82,26 +81,27 @@ impl Value {
     }
 }
 
-/// Decodes the first frame of `bytes`: the value and the frame's length; `None` when it is incomplete. To be
-/// used on answers that are known to be small; for large ones find the end with a
-/// [`ReplyScanner`](super::ReplyScanner) first, since every call begins at the frame's start.
+/// Decodes the first frame of `bytes`. Returns the value and the frame's length, or `None` if the frame is incomplete.
+///
+/// Every call starts at the beginning of the frame, so use it for small replies. For a large reply, first find the end with a
+/// [`ReplyScanner`](super::ReplyScanner).
 ///
 /// # Errors
-/// When the bytes are no frame, or its content can't be decoded.
+/// When the bytes are not a frame, or its content can't be decoded.
 pub fn parse_frame(bytes: &[u8]) -> Result<Option<(Value, usize)>, ReplyError> {
-    // The scanner first: it caps depth and lengths, which redis-protocol does not.
+    // Scan first, because the scanner limits depth and lengths, and redis-protocol does not.
     let Some(FrameEnd { end, .. }) = ReplyScanner::shallow().next_frame(bytes)? else {
         return Ok(None);
     };
     let frame = &bytes[..end];
-    // An error may quote a client's arguments, which need not be UTF-8; the decoders take nothing else.
+    // An error may quote a client's arguments, which need not be UTF-8. The decoders accept only UTF-8.
     if let Some(text) = frame
         .strip_prefix(b"-")
         .and_then(|line| line.strip_suffix(b"\r\n"))
     {
         return Ok(Some((Value::Error(Bytes::copy_from_slice(text)), end)));
     }
-    // Only RESP2's decoder knows RESP2's nulls, only RESP3's the other types; no server mixes them.
+    // Only the RESP2 decoder knows RESP2's nulls, and only the RESP3 decoder knows RESP3's types. No server mixes them.
     let value = match resp2::decode::decode(frame) {
         Ok(Some((frame, used))) if used == end => of_resp2(frame),
         _ => match resp3::decode::complete::decode(frame) {
@@ -141,7 +141,7 @@ fn of_resp3(frame: resp3::types::OwnedFrame) -> Value {
         }
         F::Set { data, .. } => {
             let mut items: Vec<Value> = data.into_iter().map(of_resp3).collect();
-            // The decoder keeps sets and maps unordered; what is read here must be a function of the bytes.
+            // The decoder returns sets and maps unordered. Sort them so that the result depends only on the bytes.
             items.sort_unstable();
             Value::Array(items)
         }

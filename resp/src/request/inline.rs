@@ -1,8 +1,8 @@
-//! Inline commands, split as Redis' `sdssplitargs` splits them.
+//! Splits inline commands as Redis' `sdssplitargs` does.
 
-/// Splits a line into arguments, which may be quoted: `"…"` knows `\xHH`, `\n`, `\r`, `\t`, `\b`, `\a` and
-/// takes any other escaped byte as it is; `'…'` knows `\'`. `None` when quotes don't match, or a closing quote
-/// is followed by something else than space. As in Redis, a zero byte ends the line.
+/// Splits a line into arguments, which may be quoted. `"…"` supports `\xHH`, `\n`, `\r`, `\t`, `\b` and `\a`, and takes any other escaped
+/// byte literally. `'…'` supports `\'`. As in Redis, a zero byte ends the line. Returns `None` if the quotes don't match, or if something
+/// other than a space follows a closing quote.
 pub(crate) fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let end = line.iter().position(|b| *b == 0).unwrap_or(line.len());
     let mut rest = &line[..end];
@@ -23,14 +23,14 @@ fn is_space(byte: u8) -> bool {
     byte == b' ' || (b'\t'..=b'\r').contains(&byte)
 }
 
-/// The argument at the start of `rest`, and what is behind it.
+/// Returns the argument at the start of `rest`, and the bytes after it.
 fn one_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut arg = Vec::new();
     loop {
         match rest {
-            // Outside of quotes Redis ends an argument at these four only, though it skips more between two.
+            // Outside quotes, only these four bytes end an argument, although Redis skips more kinds between arguments.
             [] | [b' ' | b'\n' | b'\r' | b'\t', ..] => return Some((arg, rest)),
-            // A quote may begin in the middle of an argument, and ends it wherever it began.
+            // A quote may begin in the middle of an argument. Its closing quote always ends the argument.
             [b'"', tail @ ..] => return double_quoted(tail, arg),
             [b'\'', tail @ ..] => return single_quoted(tail, arg),
             [byte, tail @ ..] => {

@@ -12,7 +12,7 @@ struct Seen {
 
 type Outcome = (Vec<Seen>, Option<RequestError>);
 
-/// Feeds `bytes` cut at `cuts` (sorted), checking that no more is held than is promised.
+/// Feeds `bytes` cut at `cuts` (sorted), and checks the buffer limit.
 fn scan_at(bytes: &[u8], cuts: &[usize]) -> Outcome {
     let mut scanner = RequestScanner::new();
     let mut input = BytesMut::new();
@@ -61,7 +61,7 @@ fn scan_in_pieces(bytes: &[u8], piece: usize) -> Outcome {
     scan_at(bytes, &cuts)
 }
 
-/// The outcome, which must not depend on the cutting.
+/// Returns the outcome, and checks that it does not depend on how the input is split.
 fn scan(bytes: &[u8]) -> Outcome {
     let whole = scan_at(bytes, &[]);
     for piece in [1, 3, 1000, 70_000] {
@@ -190,7 +190,7 @@ fn errors_are_redis_own_texts() {
             "{:?}",
             &bytes[..bytes.len().min(40)]
         );
-        // What came before the error is whole.
+        // The command before the error is complete.
         assert_eq!(seen[0], small(&["PING"], b"PING\r\n"));
     }
 }
@@ -209,7 +209,7 @@ fn a_large_command_shows_its_head_and_streams_through() {
     let bytes = multibulk(&[b"MSET", &[b'k'; 5000], &value, b"other", b"x"]);
     let (seen, error) = scan(&bytes);
     assert_eq!((seen.len(), error), (1, None));
-    // What lies behind the value can't be shown, and it is not waited for.
+    // The head omits the arguments after the value, and does not wait for them.
     let want = [b"MSET".to_vec(), vec![b'k'; 1024]];
     assert_eq!(
         (&seen[0].args[..], seen[0].arg_count, seen[0].ended),
@@ -375,7 +375,7 @@ proptest! {
             bytes.truncate(upto.index(bytes.len() + 1));
         }
         let mut cuts: Vec<usize> = cuts.drain(..).map(|c| c.index(bytes.len() + 1)).collect();
-        // Cuts around multiples of what is held are where mistakes would be.
+        // Bugs are most likely at cuts near multiples of the buffer limit.
         cuts.extend(near.iter().map(|(n, d)| {
             (n * REQUEST_HOLD_BYTES_MAX).saturating_add_signed(*d as isize).min(bytes.len())
         }));

@@ -1,4 +1,4 @@
-//! Whole commands of a slice, with their arguments: for those who read content (replay's sinks, the CLI, tests).
+//! Parses whole commands with their arguments, for callers that read the content (replay's sinks, the CLI, tests).
 
 use super::{StreamError, StreamScanner, check_length};
 use crate::number::whole_header;
@@ -15,7 +15,7 @@ pub struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// The command's name, in the case it was sent in.
+    /// Returns the command's name in its original case.
     pub fn name(&self) -> &'a [u8] {
         self.args.first().copied().unwrap_or_default()
     }
@@ -26,15 +26,15 @@ impl<'a> Command<'a> {
     }
 }
 
-/// The whole commands of a slice. Ends before an incomplete one, and behind the first error.
+/// An iterator over the whole commands of a slice. It ends before an incomplete command, or after the first error.
 #[derive(Clone, Debug)]
 pub struct Commands<'a> {
     rest: &'a [u8],
     failed: bool,
 }
 
-/// Iterates over the whole top-level commands of `bytes`, which begin at a command's first byte. MULTI, EXEC
-/// and what stands between them are commands of their own here.
+/// Iterates over the whole commands of `bytes`, which must begin at a command's first byte. MULTI, EXEC and the commands between them are
+/// separate items.
 pub fn commands(bytes: &[u8]) -> Commands<'_> {
     Commands {
         rest: bytes,
@@ -43,7 +43,7 @@ pub fn commands(bytes: &[u8]) -> Commands<'_> {
 }
 
 impl<'a> Commands<'a> {
-    /// The bytes that no item covered yet: at the end, an incomplete command or what was malformed.
+    /// Returns the unconsumed bytes. After the iteration, they are an incomplete or malformed command.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -60,7 +60,7 @@ impl<'a> Iterator for Commands<'a> {
             self.rest = &self.rest[command.raw.len()..];
             return Some(Ok(command));
         }
-        // Incomplete or malformed: the scanner knows, and words the error.
+        // The command is incomplete or malformed. The scanner decides which, and produces the error.
         let first_only = StreamScanner::default().scan(self.rest, |_| {});
         let error = first_only.err()?;
         self.failed = true;
@@ -68,13 +68,13 @@ impl<'a> Iterator for Commands<'a> {
     }
 }
 
-/// The command at the start of `bytes`, if all of it is there and well-formed.
+/// Returns the command at the start of `bytes`, if it is complete and well-formed.
 fn whole_command(bytes: &[u8]) -> Option<Command<'_>> {
     let (count, mut pos) = whole_header(b'*', bytes)?;
     if count == 0 || count > RESP_ELEMENTS_MAX {
         return None;
     }
-    // The count is a stranger's: an argument takes at least 6 bytes, so this can't reserve more than is here.
+    // The count is untrusted. An argument takes at least 6 bytes, so the input's length bounds the allocation.
     let mut args = Vec::with_capacity((count as usize).min(bytes.len() / 6 + 1));
     for _ in 0..count {
         let (length, header) = whole_header(b'$', &bytes[pos..])?;

@@ -129,7 +129,7 @@ fn h03_a_100_mb_value_in_64_kb_pieces_takes_linear_time() {
     encode_command(&[b"SET", b"k", &value], &mut bytes);
     let mut scanner = StreamScanner::default();
     let mut ends = 0;
-    // Payloads are skipped: a scanner that looked at, kept or read them again would take minutes here.
+    // The scanner skips payloads. If it inspected, stored or reread them, this would take minutes.
     for _ in 0..100 {
         for part in bytes.chunks(64 * 1024) {
             scanner.scan(part, |_| ends += 1).unwrap();

@@ -1,7 +1,7 @@
-//! Bounds the connections that have not yet shown who they are.
+//! Bounds the connections that have not yet identified themselves.
 //!
-//! A full lobby can't refuse the newcomer, which may be a node or the writer. It closes the oldest connection of the host that has the
-//! most instead. A real peer leaves the lobby within a few round trips, so silent connections never keep it out.
+//! A full lobby can't refuse a new connection, which may come from a node or the writer. Instead it closes the oldest connection of the
+//! host that has the most. A real peer leaves the lobby within a few round trips, so silent connections never keep it out.
 
 use super::lock;
 use crate::PacedLog;
@@ -38,7 +38,7 @@ pub struct Ticket {
 pub struct Eviction(oneshot::Receiver<()>);
 
 impl Lobby {
-    /// A lobby for `size` connections.
+    /// Creates a lobby for `size` connections.
     pub fn new(env: &Env, size: usize) -> Self {
         Lobby {
             size,

@@ -136,7 +136,7 @@ impl Batch {
 pub(super) enum Outcome {
     /// The whole batch was applied.
     Applied,
-    /// Another client has written the position. Nothing is applied after that write.
+    /// Another client has written the position. The batch was not applied, unless that write came just after its EXEC.
     Moved,
     /// Nothing was applied, for a temporary reason.
     Later(String),

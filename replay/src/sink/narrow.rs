@@ -19,7 +19,7 @@ pub(super) enum Narrowed<'a> {
     Instead(Vec<Cow<'a, [u8]>>),
 }
 
-/// The error that an included key's new value depends on an excluded key.
+/// The error when an included key's new value depends on an excluded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Depends;
 

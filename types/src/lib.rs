@@ -1,7 +1,7 @@
 //! Redoubt's basic types. Each concept has its own type, so that no two can be mixed up.
 //!
-//! The crate does no I/O, reads no clock and depends on no async runtime. Fields are private, absence is an `Option` and never a zero,
-//! ranges are half-open, and an `_end` is exclusive.
+//! The crate does no I/O, reads no clock and depends on no async runtime. A newtype's field is private, absence is an `Option` and never a
+//! zero, ranges are half-open, and an `_end` is exclusive.
 
 mod base;
 mod chain;

@@ -1,5 +1,8 @@
-//! Bases and what they are for, with a dataset of a gigabyte: how long a fold takes and what clients notice of it; a new replica and
-//! one that was away, beside Redis' own replication; and how long nobody is served after the master is killed.
+//! Measures bases and their uses with a dataset of one gigabyte.
+//!
+//! - The duration of a compaction, and its effect on clients.
+//! - The sync of a new replica and of a returning one, compared with Redis' own replication.
+//! - The outage after the master is killed.
 
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
@@ -10,22 +13,22 @@ use std::time::{Duration, Instant};
 
 const KEYS: u64 = 1_000_000;
 const BYTES: usize = 1000;
-/// Keys that are written again while a replica is away: some 200 MB of stream.
+/// The number of keys that are rewritten while a replica is away. They make about 200 MB of stream.
 const AWAY_KEYS: u64 = 200_000;
-/// Operations a second while it folds: what leaves a machine of two cores room for a fold.
+/// Operations per second during the compaction. At this rate a machine with two cores has CPU time left to compact.
 const RATE: u32 = 1_000;
 const BEFORE: Spell = Spell {
     warm_up: Duration::from_secs(2),
     measured: Duration::from_secs(10),
 };
-/// Nothing takes longer.
+/// The timeout of every wait.
 const LONGEST: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Runs it, and prints the tables.
+/// Runs the benchmark and prints the table.
 ///
 /// # Errors
-/// When something does not come to its end.
+/// When a step fails or times out.
 pub(crate) async fn run() -> Result<(), String> {
     let cluster = DevCluster::start(Options {
         args: vec![
@@ -122,10 +125,10 @@ pub(crate) async fn run() -> Result<(), String> {
     Ok(())
 }
 
-/// Where a replica is to arrive.
+/// A future of the offset that a replica must reach.
 type Ahead<'a> = std::pin::Pin<Box<dyn Future<Output = u64> + 'a>>;
 
-/// The same load before and during a fold; how long that took, and the most memory that replay had.
+/// Runs the same load before and during a compaction. Returns both runs, the compaction's seconds and the replay's peak memory.
 async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u64), String> {
     let load = Load {
         test: Test::Mix,
@@ -147,7 +150,7 @@ async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u
             Err(format!("{out}{err}"))
         }
     };
-    // As long as a fold of this size is known to take at least.
+    // A compaction of this size is known to take at least this long.
     let during = Spell {
         warm_up: Duration::ZERO,
         measured: Duration::from_secs(15),
@@ -189,11 +192,11 @@ async fn until<T, F: Future<Output = Option<T>>>(
     }
 }
 
-/// Waits until the replica at `port` holds what there is.
+/// Waits until the replica at `port` has reached the current end of the stream.
 async fn arrived<'a>(port: u16, end: impl Fn() -> Ahead<'a>) -> Result<(), String> {
     let end = end().await;
     until("a replica", || async move {
-        // Within a full sync it names the offset that it will have.
+        // During a full sync, a replica already reports the offset that it will have afterwards.
         let mut conn = try_connect(port).await.ok()?;
         let up = info_field(&mut conn, "replication", "master_link_status").await == "up";
         (up && offset(port, "slave_repl_offset").await >= end).then_some(())
@@ -201,7 +204,7 @@ async fn arrived<'a>(port: u16, end: impl Fn() -> Ahead<'a>) -> Result<(), Strin
     .await
 }
 
-/// A new replica of whoever listens on `master`; how long it takes, and its memory then.
+/// Starts a new replica of the port `master`. Returns the replica, the seconds of its full sync and its peak memory.
 async fn full_sync<'a>(master: u16, end: impl Fn() -> Ahead<'a>) -> Result<(Server, f64, u64), String> {
     let replica = Server::start(&[]).await;
     let begun = Instant::now();
@@ -219,14 +222,14 @@ pub(crate) async fn follow(replica: &Server, master: u16) {
     replicaof.exec_async(&mut conn).await.expect("REPLICAOF");
 }
 
-/// How many bytes it gets that it was away for, and how long that takes from when it asks.
+/// Disconnects the replica, writes, and reconnects it. Returns the bytes that it missed and the seconds that it took to catch up.
 async fn catches_up<'a>(
     replica: &Server,
     master: u16,
     written: Target,
     end: impl Fn() -> Ahead<'a>,
 ) -> Result<(u64, f64), String> {
-    // Nobody listens there.
+    // Nothing listens on this port, so the replica stays disconnected.
     follow(replica, free_port()).await;
     let before = end().await;
     fill(written, BYTES).await;

@@ -1,4 +1,4 @@
-//! How fast a replica that was away catches up: from the journal, and from a stock master's backlog.
+//! Measures how fast a returning replica catches up, from the journal and from a stock master's backlog.
 
 use crate::bases::{follow, offset, tail};
 use crate::load::{Crowd, Load, Spell, Target, Test, fill, local};
@@ -30,10 +30,10 @@ pub(crate) struct Wanted {
     rounds: NonZeroUsize,
 }
 
-/// Runs it, and prints the table.
+/// Runs the benchmark and prints the table.
 ///
 /// # Errors
-/// A wrong reply, or a replica that does not catch up.
+/// When a reply is wrong, or a replica does not catch up.
 pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     let cluster = DevCluster::start(Options {
         replicas: 0,
@@ -84,7 +84,7 @@ struct Source {
 }
 
 impl Source {
-    /// Returns MiB a second, and what the threads used per MiB. `end` returns the offset of the stream's end.
+    /// Returns MiB per second, and each thread's usage per MiB. `end` returns the offset of the stream's end.
     async fn round(
         &self,
         wanted: &Wanted,
@@ -109,7 +109,7 @@ impl Source {
         fill(target, load.bytes).await;
         let from = end().await;
         self.replicate_to(from).await?;
-        // Nobody listens there.
+        // Nothing listens on this port, so the replica stays disconnected.
         follow(&self.replica, free_port()).await;
         while end().await - from < wanted.mib << 20 {
             let writer = Crowd::connect(target.address, 1).await;

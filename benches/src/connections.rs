@@ -1,5 +1,4 @@
-//! Many clients at once: half of them idle, half with a request from time to time. What the proxy and its server need of memory,
-//! and how long the answers take.
+//! Measures latency, and the memory of the proxy and its server, with many clients. Half are idle, and half send occasional requests.
 
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
@@ -8,24 +7,24 @@ use redoubt_tests::{DevCluster, Options, memory};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::Duration;
 
-/// Clients, half of them idle.
+/// The default number of clients. Half of them are idle.
 pub(crate) const CLIENTS: usize = 10_000;
-/// Operations a second of the other half: of 5,000, each has one a second.
+/// Operations per second of the active half. With 5,000 active clients, each sends one per second.
 const RATE: u32 = 5_000;
-/// How long they work.
+/// How long the active clients run.
 const SPELL: Spell = Spell {
     warm_up: Duration::from_secs(3),
     measured: Duration::from_secs(20),
 };
 const KEYS: u64 = 100_000;
 const BYTES: usize = 100;
-/// Connections and files that a process has beside those of the clients, at most: enough for a proxy with eight threads.
+/// The most files that a process opens besides its clients' connections. This is enough for a proxy with eight threads.
 const OTHER_FILES: usize = 200;
 
-/// Runs it, and prints the table.
+/// Runs the benchmark and prints the table.
 ///
 /// # Errors
-/// Wrong answers.
+/// When a reply is wrong.
 pub(crate) async fn run(clients: usize) -> Result<(), String> {
     let files = open_files();
     let mut table = markdown([
@@ -45,7 +44,7 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
     ]);
     let mut wrong = Vec::new();
     for shared in [true, false] {
-        // The proxy has another connection for each client with a server connection of its own.
+        // A client with a dedicated connection costs the proxy a second socket.
         let fit = files.saturating_sub(OTHER_FILES) / if shared { 1 } else { 2 };
         let clients = clients.min(fit);
         let name = format!("{clients}, {}", if shared { "shared" } else { "dedicated" });
@@ -75,9 +74,9 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
     }
 }
 
-/// Memory of proxy and master: before, with all clients idle, and after half of them have worked; and how they did.
+/// Returns the run, and the memory of proxy and master at three moments: without clients, with idle clients, and at the end of the load.
 async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
-    // A server with its own default of 10,000 takes fewer than that for clients with their own.
+    // The server's default of 10,000 is too low for 10,000 dedicated connections plus the proxy's own.
     let maxclients = clients + OTHER_FILES;
     let mut cluster = DevCluster::start(Options {
         replicas: 0,
@@ -118,7 +117,7 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
     ([before, connected, busy], run)
 }
 
-/// Lets this process, and those that it starts, open as many files as the system allows; returns how many.
+/// Raises the open-file limit of this process and its children to the maximum. Returns the new limit.
 pub(crate) fn open_files() -> usize {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let limit = Rlimit {

@@ -1,11 +1,11 @@
-//! CPU time of processes, from /proc.
+//! Reads the CPU time of processes from /proc.
 
 use std::collections::BTreeMap;
 
-/// CPU time used so far, seconds, by process name.
+/// The CPU seconds used so far, by process name.
 pub(crate) type Times = BTreeMap<String, f64>;
 
-/// User and system time of each process that runs.
+/// Returns the user plus system time of each running process.
 pub(crate) fn times(processes: &[(String, u32)]) -> Times {
     processes
         .iter()
@@ -13,12 +13,13 @@ pub(crate) fn times(processes: &[(String, u32)]) -> Times {
         .collect()
 }
 
-/// That of the processes that this one has started and that have ended.
+/// Returns the CPU seconds of this process' children that have exited.
 pub(crate) fn of_ended_children() -> f64 {
     time(std::process::id(), 16).expect("this process runs")
 }
 
-/// User time, the field `first` of a process' stat as it is documented, and system time, which follows it; in seconds.
+/// Returns user plus system time in seconds. `first` is the documented number of the stat field with the user time. The system time follows
+/// it.
 fn time(pid: u32, first: usize) -> Option<f64> {
     let ticks = rustix::param::clock_ticks_per_second() as f64;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -28,7 +29,7 @@ fn time(pid: u32, first: usize) -> Option<f64> {
     Some((field(first)? + field(first + 1)?) / ticks)
 }
 
-/// Microseconds per operation, by process name; nothing when there was no operation.
+/// Returns microseconds per operation, by process name. The result is empty if there was no operation.
 pub(crate) fn per_operation(before: &Times, after: &Times, operations: u64) -> Times {
     if operations == 0 {
         return Times::new();
@@ -40,7 +41,7 @@ pub(crate) fn per_operation(before: &Times, after: &Times, operations: u64) -> T
         .collect()
 }
 
-/// For people.
+/// Formats the times for a table cell.
 pub(crate) fn shown(times: &Times) -> String {
     let each: Vec<String> = times.iter().map(|(name, us)| format!("{name} {us:.1}")).collect();
     each.join(", ")

@@ -1,4 +1,4 @@
-//! The load generator beside `redis-benchmark`, on one stock server: what it measures must not be itself.
+//! Compares the load generator with `redis-benchmark` on one stock server, to check that the generator is not the bottleneck.
 
 use crate::cpu;
 use crate::load::{Crowd, Load, Spell, Target, Test, fill, local, redis_benchmark};
@@ -14,14 +14,14 @@ const SPELL: Spell = Spell {
     measured: Duration::from_secs(2),
 };
 
-/// One round of one of them.
+/// One round of one generator.
 struct Round {
     per_second: f64,
-    /// CPU time of the server and of the generator, microseconds per operation.
+    /// The CPU time of the server and of the generator, in microseconds per operation.
     cpu: [f64; 2],
 }
 
-/// Runs it, and prints the table.
+/// Runs the benchmark and prints the table.
 pub(crate) async fn run() {
     let server = Server::start(&[]).await;
     let target = Target {
@@ -73,7 +73,7 @@ pub(crate) async fn run() {
     println!("{table}");
 }
 
-/// One round of our own generator.
+/// Runs one round of the built-in generator.
 async fn own(load: Load, target: Target, server: &Server) -> Round {
     let processes = [
         ("server".to_owned(), server.pid()),
@@ -88,7 +88,7 @@ async fn own(load: Load, target: Target, server: &Server) -> Round {
     }
 }
 
-/// One round of `redis-benchmark`, of so many operations.
+/// Runs one round of `redis-benchmark` with `operations` operations.
 async fn stock(load: Load, target: Target, operations: u64, server: &Server) -> Round {
     let processes = [("server".to_owned(), server.pid())];
     let (before, children) = (cpu::times(&processes), cpu::of_ended_children());

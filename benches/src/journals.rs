@@ -1,4 +1,4 @@
-//! What journals cost when they share three nodes, beside three separate nodes for each, and how much one disturbs another.
+//! Compares journals that share three nodes with journals that have three nodes each. Also measures how much one journal disturbs another.
 //!
 //! Each row is printed as soon as it is measured. A part that fails or runs out of time or disk space leaves a row that says so.
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const WARM_UP: Duration = Duration::from_secs(1);
-/// The neighbour that writes as fast as it can.
+/// The load of a neighbour that writes as fast as it can.
 const FLOOD: Load = Load {
     test: Test::Set,
     clients: 8,
@@ -46,10 +46,10 @@ pub(crate) struct Wanted {
     seconds_max: u64,
 }
 
-/// Runs it, and prints the tables.
+/// Runs the benchmark and prints the tables.
 ///
 /// # Errors
-/// The parts that could not be measured.
+/// When a part could not be measured. The error lists those parts.
 pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     crate::connections::open_files();
     let budget = Duration::from_secs(wanted.seconds_max);

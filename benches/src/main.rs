@@ -1,5 +1,5 @@
-//! What Redoubt costs. Each benchmark compares within its own run, on one machine whose cores all processes share, and
-//! tells the CPU time of each process beside the figures.
+//! Measures what Redoubt costs. Each benchmark compares systems within one run, on one machine whose cores all processes share. It prints
+//! the CPU time of each process beside the figures.
 #![allow(
     clippy::disallowed_methods,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Journal nodes as processes, and a writer of theirs.
+//! Runs journal nodes as processes, and appends to them.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -12,13 +12,13 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// The longest there is, renewed by every append: nothing but appends is to be measured.
+/// The longest lease allowed. Every append renews it, so the benchmark measures nothing but appends.
 const LEASE: Duration = Duration::from_secs(600);
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A journal cluster.
 pub(crate) struct Nodes {
-    // Ended before their directory is removed.
+    // This field comes first, so that the programs end before their directory is removed.
     programs: Vec<Program>,
     ports: Vec<u16>,
     dir: TempDir,
@@ -39,7 +39,7 @@ impl Nodes {
         nodes
     }
 
-    /// Starts the nodes on what they hold.
+    /// Starts the nodes on their existing directories.
     pub(crate) fn boot(&mut self) {
         let start = |port: &u16| {
             let dir = self.dir.path().join(port.to_string());
@@ -52,14 +52,14 @@ impl Nodes {
         self.programs = self.ports.iter().map(start).collect();
     }
 
-    /// Ends the nodes in order.
+    /// Stops the nodes, one after the other.
     pub(crate) async fn stop(&mut self) {
         for program in self.programs.drain(..) {
             program.stop().await;
         }
     }
 
-    /// Has the operating system forget what it holds of the nodes' files, as after a restart of the machine.
+    /// Drops the nodes' files from the page cache, as a restart of the machine would.
     pub(crate) fn chill(&self) {
         for port in &self.ports {
             let dir = self.dir.path().join(port.to_string());
@@ -73,18 +73,18 @@ impl Nodes {
         }
     }
 
-    /// Where the nodes listen.
+    /// Returns the nodes' addresses.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.ports.iter().map(|p| format!("127.0.0.1:{p}")).collect()
     }
 
-    /// The nodes' processes.
+    /// Returns the name and process id of each node. A node's name is its port.
     pub(crate) fn processes(&self) -> Vec<(String, u32)> {
         let named = self.ports.iter().zip(&self.programs);
         named.map(|(port, p)| (port.to_string(), p.pid())).collect()
     }
 
-    /// A client of the cluster.
+    /// Returns a client of the cluster.
     pub(crate) fn client(&self) -> Client {
         let config = ClientConfig {
             endpoints: self.endpoints(),
@@ -94,7 +94,7 @@ impl Nodes {
         Client::new(Env::real(), config)
     }
 
-    /// A new writer at the tail.
+    /// Acquires a new epoch and returns a writer at the tail.
     pub(crate) async fn writer(&self) -> Writer {
         let client = self.client();
         let holder = HolderId::new(u64::from(std::process::id())).expect("a process id");
@@ -122,7 +122,7 @@ impl Nodes {
 
 /// An append stream to the leader.
 pub(crate) struct Writer {
-    /// Its name among the processes.
+    /// The leader's name in the list of processes.
     pub(crate) leader: String,
     epoch: u64,
     replid: String,
@@ -132,11 +132,11 @@ pub(crate) struct Writer {
     answers: Streaming<v1::AppendResponse>,
 }
 
-/// Anything that takes entries and answers them in order.
+/// A system that takes entries and acknowledges them in order.
 pub(crate) trait Target {
     /// Sends one entry.
     async fn send(&mut self, payload: &bytes::Bytes);
-    /// Waits for answers; returns how many entries they answer.
+    /// Waits for a response. Returns the number of entries that it acknowledges.
     async fn answered(&mut self) -> u64;
 }
 
@@ -170,29 +170,29 @@ impl Target for Writer {
     }
 }
 
-/// A SET command of `bytes` bytes.
+/// Returns a SET command of `bytes` bytes.
 pub(crate) fn entry(bytes: usize) -> bytes::Bytes {
     let with = |value: usize| {
         let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${value}\r\n");
         [head.as_bytes(), &vec![b'x'; value], b"\r\n"].concat()
     };
-    // The length's own digits are part of the length.
+    // The digits of the value's length count towards the size.
     let value = (0..bytes).rev().find(|value| with(*value).len() <= bytes);
     with(value.expect("an entry has room for a command")).into()
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ran {
-    /// Entries that were answered.
+    /// The number of acknowledged entries.
     pub(crate) entries: u64,
     pub(crate) seconds: f64,
-    /// From sending to the answer, ms.
+    /// The median time from sending an entry to its response.
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
 }
 
-/// Keeps `depth` entries on their way until `enough` says so of the entries sent and the time.
+/// Keeps `depth` entries in flight until `enough` returns true. `enough` gets the number of entries sent and the elapsed time.
 pub(crate) async fn drive(
     target: &mut impl Target,
     payload: &bytes::Bytes,

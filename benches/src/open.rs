@@ -1,4 +1,4 @@
-//! How long a node takes to open what it holds, and how much memory and how many files it holds open, by the journal's size.
+//! Measures a node's start-up time, memory and open files for journals of several sizes.
 
 use crate::nodes::{Nodes, drive, entry};
 use comfy_table::Table;
@@ -8,15 +8,15 @@ use redoubt_tests::{free_base, memory};
 use redoubt_types::Offset;
 use std::time::{Duration, Instant};
 
-/// Size of the largest journal, GiB.
+/// The default size of the largest journal, in GiB.
 const GIB: u64 = 10;
-/// Entries of the journal of small ones.
+/// The number of entries in the journal of small entries.
 const SMALL: u64 = 5_000_000;
 const SMALL_BYTES: usize = 128;
 const LARGE_BYTES: usize = 64 << 10;
 const DEPTH: usize = 64;
 
-/// Runs it, and prints the table.
+/// Runs the benchmark and prints the table.
 pub(crate) async fn run(gib: Option<u64>) {
     let gib = gib.unwrap_or(GIB);
     let mut table = Table::new();
@@ -79,7 +79,7 @@ pub(crate) async fn run(gib: Option<u64>) {
     println!("{table}");
 }
 
-/// Seconds from `began` until the node answers with its whole journal.
+/// Returns the seconds from `began` until the node reports its whole journal.
 async fn opened(client: &Client, endpoint: &str, tail: u64, began: Instant) -> f64 {
     loop {
         if let Ok(found) = client.describe_node(endpoint, false).await
@@ -104,7 +104,7 @@ async fn read_all(client: &Client, tail: u64) {
     }
 }
 
-/// For people.
+/// Converts bytes to MiB.
 pub(crate) fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }

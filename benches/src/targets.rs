@@ -1,7 +1,7 @@
-//! The figures that Redoubt has goals for, measured in one run.
+//! Measures, in one run, the figures that Redoubt has goals for.
 //!
-//! Each part starts its own systems and prints its own tables. The last table compares the figures with their goals. A missed goal
-//! is not an error, but a wrong reply is.
+//! Each part starts its own systems and prints its own tables. The last table compares the figures with their goals. A missed goal is not
+//! an error, but a wrong reply is.
 
 mod goals;
 mod latency;
@@ -84,7 +84,7 @@ impl Wanted {
         }
     }
 
-    /// The selected rows of a part.
+    /// Returns the loads of a part that the options select.
     fn loads(&self, part: Part) -> Vec<Load> {
         let (tests, clients, pipelines): (&[Test], &[usize], &[usize]) = match part {
             Part::Throughput | Part::RedisBenchmark => (&[Test::Get, Test::Set], &[50, 1000], &[1, 16]),
@@ -113,10 +113,10 @@ impl Wanted {
     }
 }
 
-/// Runs it, and prints the tables.
+/// Runs the benchmark and prints the tables.
 ///
 /// # Errors
-/// A wrong reply, a proxy that is not there, or options that select nothing.
+/// When a reply is wrong, a proxy is unreachable, or the options select nothing.
 pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     crate::connections::open_files();
     for (name, address) in &wanted.proxy {
@@ -144,7 +144,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     Ok(())
 }
 
-/// The round with the median figure. There must be a round.
+/// Returns the round with the median figure. `rounds` must not be empty.
 pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
     rounds.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
     rounds.swap_remove(rounds.len() / 2)

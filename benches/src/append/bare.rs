@@ -1,6 +1,7 @@
-//! A deliberately bare quorum append: a leader writes what came, hands it to two followers that do the same, syncs, and
-//! answers what two of the three have on disk. No terms, no elections, no checksums, no recovery; its files are
-//! filled beforehand, so that no sync changes metadata. What is fast here is what the disk and the kernel allow.
+//! A minimal quorum append, which shows the speed that the disk and the kernel allow.
+//!
+//! The leader sends each batch to two followers, and all three write and sync it. The leader acknowledges the entries that two of the three
+//! have on disk. There are no terms, elections, checksums or recovery. The files are filled in advance, so that no sync changes metadata.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -11,9 +12,9 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-/// Length of a node's file; it is written again from the front.
+/// The length of a node's file. Writes wrap around to the start.
 const FILE_BYTES: u64 = 128 * 1024 * 1024;
-/// Bytes at which a batch is closed.
+/// The size at which the leader closes a batch.
 const BATCH_BYTES: usize = 1024 * 1024;
 
 /// Runs one node until its caller closes the connection.
@@ -74,7 +75,7 @@ impl Disk {
     }
 }
 
-/// One frame; `None` at the end of the stream.
+/// Reads one frame. Returns `None` at the end of the stream.
 fn read_frame(stream: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
     let mut len = [0; 4];
     match stream.read_exact(&mut len) {
@@ -96,14 +97,14 @@ fn follow(disk: &mut Disk, leader: TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// What the leader's threads share.
+/// The state that the leader's threads share.
 #[derive(Default)]
 struct Shared {
     entries: VecDeque<Vec<u8>>,
     ended: bool,
-    /// Batches that each node has on its disk, the leader first.
+    /// The number of batches that each node has on disk, the leader first.
     on_disk: [usize; 3],
-    /// Entries up to the end of each batch.
+    /// The total number of entries up to the end of each batch.
     counts: Vec<u64>,
 }
 

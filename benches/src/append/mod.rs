@@ -1,7 +1,7 @@
-//! Appends to the journal beside a bare quorum append, three processes each.
+//! Compares the journal's appends with a bare quorum append. Each runs as three processes.
 //!
-//! The same driver keeps the same number of the same entries on their way to both, in turns, so that a slow minute of the
-//! machine hits both; the median round is told.
+//! One driver keeps the same number of identical entries in flight to each. The two take turns, so that a slow minute of the machine
+//! affects both. The table shows the median round.
 
 pub(crate) mod bare;
 
@@ -15,16 +15,16 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Rounds; the median is told.
+/// The default number of rounds. The table shows the median.
 const ROUNDS: usize = 3;
-/// How long one system is loaded at a time.
+/// How long one system is under load at a time.
 const RUN: Duration = Duration::from_secs(2);
-/// How long the machine is left alone between two runs.
+/// The pause between two runs.
 const SETTLE: Duration = Duration::from_millis(300);
 pub(crate) const PAYLOADS: [usize; 4] = [128, 4 << 10, 64 << 10, 1 << 20];
 pub(crate) const DEPTHS: [usize; 3] = [1, 16, 256];
 
-/// The bare one, seen from outside.
+/// The processes of the bare quorum append, and a connection to their leader.
 pub(crate) struct Bare {
     stream: TcpStream,
     answered: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Bare {
 }
 
 impl Bare {
-    /// Starts its three nodes on ports of the block at `base`.
+    /// Starts the three nodes, on ports of the block that begins at `base`.
     pub(crate) async fn start(base: u16) -> Bare {
         let program = std::env::current_exe().expect("this program's path");
         let dir = tempfile::tempdir().expect("a directory");
@@ -91,7 +91,7 @@ impl Target for Bare {
     }
 }
 
-/// A run of one system, and what its processes used, µs per entry.
+/// One run of one system, and the CPU time of its processes in µs per entry.
 struct Row {
     ran: Ran,
     cpu: BTreeMap<String, f64>,
@@ -114,7 +114,7 @@ fn median(mut rows: Vec<Row>) -> Row {
     rows.swap_remove(rows.len() / 2)
 }
 
-/// The nodes' processes, each with what it is called.
+/// Returns the name and process id of each node.
 fn processes(nodes: &Nodes, writer: &Writer) -> Vec<(String, u32)> {
     let name = |port: String| match port == writer.leader {
         true => "leader".to_owned(),
@@ -124,7 +124,7 @@ fn processes(nodes: &Nodes, writer: &Writer) -> Vec<(String, u32)> {
     processes.map(|(port, pid)| (name(port), pid)).collect()
 }
 
-/// Runs it, and prints the table.
+/// Runs the benchmark and prints the table.
 pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usize]) {
     let rounds = rounds.unwrap_or(ROUNDS);
     let base = free_base();
@@ -147,7 +147,7 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
     ]);
     for &bytes in payloads {
         for &depth in depths {
-            // Anew each time: what three nodes write in one row would else fill a disk by the last.
+            // Each row gets new nodes. Otherwise their data would fill the disk before the last row.
             let nodes = Nodes::start(3, base).await;
             let mut writer = nodes.writer().await;
             let ours = processes(&nodes, &writer);

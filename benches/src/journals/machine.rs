@@ -1,4 +1,4 @@
-//! How busy some processes and the whole machine are, and whether the machine has room for more.
+//! Measures how busy some processes and the whole machine are, and whether the machine can run more.
 
 use crate::cpu;
 use crate::threads::{Threads, sum};
@@ -11,13 +11,13 @@ const IDLE_PERCENT_MAX: f64 = 50.0;
 const FREE_BYTES_MIN: u64 = 2 << 30;
 
 pub(super) struct Activity {
-    /// Of one core, for the watched processes.
+    /// The CPU use of the watched processes, in percent of one core.
     pub(super) cpu_percent: f64,
-    /// Of the watched processes. Threads that ended meanwhile are not counted.
+    /// The context switches of the watched processes. Threads that ended meanwhile are not counted.
     pub(super) switches_per_second: f64,
-    /// Of all cores, for all processes.
+    /// The CPU use of all processes, in percent of all cores.
     pub(super) machine_percent: f64,
-    /// Of the device under the temporary directory, if the kernel counts them.
+    /// The flushes of the device that holds the temporary directory, if the kernel counts them.
     pub(super) flushes_per_second: Option<f64>,
 }
 
@@ -44,19 +44,19 @@ fn free_disk() -> u64 {
     disk.f_bavail * disk.f_frsize
 }
 
-/// How many more bytes of the disk the benchmark may take.
+/// Returns how many more bytes of the disk the benchmark may use.
 pub(super) fn disk_to_spare() -> u64 {
     free_disk().saturating_sub(FREE_BYTES_MIN)
 }
 
-/// Returns once half of the space that must stay free is gone. Nobody knows beforehand how much an unlimited load writes.
+/// Returns once half of the space that must stay free is gone. The amount that an unlimited load writes is not known in advance.
 pub(super) async fn disk_runs_out() {
     while free_disk() >= FREE_BYTES_MIN / 2 {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// What the machine lacks for more idle processes, if anything.
+/// Returns the reason why the machine can't run more idle processes, if there is one.
 pub(super) async fn shortage() -> Option<String> {
     if disk_to_spare() == 0 {
         return Some("the disk is nearly full".to_owned());
@@ -65,7 +65,7 @@ pub(super) async fn shortage() -> Option<String> {
     if field(&memory, "MemAvailable:") << 10 < FREE_BYTES_MIN {
         return Some("the memory is nearly full".to_owned());
     }
-    // The first looks may still see processes starting.
+    // The first samples may include processes that are still starting.
     let mut busy = 0.0;
     for _ in 0..4 {
         busy = watch(&[], Duration::from_millis(500)).await.machine_percent;
@@ -76,14 +76,14 @@ pub(super) async fn shortage() -> Option<String> {
     Some(format!("the machine is {busy:.0} % busy without load"))
 }
 
-/// The number after `name` at the start of a line, or 0.
+/// Returns the number after `name` at the start of a line, or 0.
 fn field(text: &str, name: &str) -> u64 {
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
         .unwrap_or(0)
 }
 
-/// The machine's idle and total clock ticks so far. Waiting for the disk counts as idle.
+/// Returns the machine's idle and total clock ticks so far. Waiting for the disk counts as idle.
 fn ticks() -> (f64, f64) {
     let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
     let ticks: Vec<f64> = stat
@@ -95,7 +95,7 @@ fn ticks() -> (f64, f64) {
     (ticks[3] + ticks[4], ticks.iter().sum())
 }
 
-/// Flushes so far. The kernel shows none for a partition, or for a device without a write cache.
+/// Returns the number of flushes so far. The kernel shows none for a partition, or for a device without a write cache.
 fn flushes() -> Option<f64> {
     let device = std::fs::metadata(std::env::temp_dir()).ok()?.dev();
     let numbers = [rustix::fs::major(device), rustix::fs::minor(device)].map(|n| n.to_string());

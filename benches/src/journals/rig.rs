@@ -1,4 +1,4 @@
-//! The nodes and cells that are measured. They grow as far as the machine holds them.
+//! Starts the nodes and cells that are measured, as many as fit on the machine.
 
 use super::machine::{disk_to_spare, shortage};
 use futures_util::future::join_all;
@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 /// Disk space of one journal on three nodes: four preallocated editlogs on each, one more for the load, and metadata.
 const JOURNAL_BYTES: u64 = 3 * (24 << 20);
-/// Sets of nodes, or cells, that start between two looks at the machine.
+/// The number of node sets, or cells, that start between two checks of the machine.
 const STEP: usize = 10;
-/// How long sets of nodes, or cells, are added at most.
+/// The time limit for adding node sets, or cells.
 const GROWTH_MAX: Duration = Duration::from_secs(25);
-/// How long nodes are left alone before they count as idle.
+/// How long nodes rest before they count as idle.
 const REST: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy)]
 pub(super) enum Layout {
     /// Named journals on one set of nodes.
     Shared,
-    /// The journal `default` of one set of nodes each.
+    /// One set of nodes for each journal, which is that set's `default`.
     Separate,
 }
 
@@ -59,12 +59,12 @@ impl Rig {
         self.journals.len()
     }
 
-    /// The nodes' process ids.
+    /// Returns the nodes' process ids.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.sets.iter().flat_map(NodeSet::pids).collect()
     }
 
-    /// Gives an empty rig `count` journals, or as many as the machine holds.
+    /// Gives an empty rig `count` journals, or as many as fit on the machine.
     pub(super) async fn add_journals(&mut self, count: usize) {
         // Nodes preallocate in the background. The free space is therefore divided before the first one starts.
         let fit = (disk_to_spare() / JOURNAL_BYTES) as usize;
@@ -109,7 +109,7 @@ impl Rig {
         self.cells.extend(cells);
     }
 
-    /// Starts a cell on every journal, as far as the machine holds them.
+    /// Starts a cell on every journal, or on as many as fit on the machine.
     pub(super) async fn fill_with_cells(&mut self) {
         let began = Instant::now();
         while self.cells.len() < self.journals() && self.has_room("cells", began).await {

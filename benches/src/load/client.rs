@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Read at once at least, bytes.
+/// The minimum free space in the buffer before a read.
 const READ_BYTES: usize = 16 << 10;
-/// Bytes of values that filling sends at once: no system stops reading before that is answered.
+/// The bytes of values that `fill` sends before it reads replies. Every system accepts this much without blocking.
 const FILL_BYTES: usize = 64 << 10;
 
-/// When a client sends, if not whenever it has its answers.
+/// The schedule of a client that sends at a fixed rate.
 pub(super) struct Pace {
     pub(super) next: Instant,
     pub(super) every: Duration,
@@ -28,7 +28,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects, and sees that it is served.
+    /// Connects, and checks that a `PING` gets its reply.
     pub(super) async fn connect(address: SocketAddr, seed: u64) -> Self {
         let stream = TcpStream::connect(address).await;
         let mut stream = stream.unwrap_or_else(|e| panic!("client {seed} can't connect: {e}"));
@@ -44,15 +44,15 @@ impl Client {
         }
         Client {
             stream,
-            // Never zero, from where it would not move.
+            // The state must not be zero, because xorshift would stay at zero.
             random: (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15),
             input: Vec::new(),
             out: Vec::new(),
         }
     }
 
-    /// Does what `load` says until `end`. Returns itself still connected: a paced client is done well before the end, and closing
-    /// hundreds of connections then would delay the requests of the others.
+    /// Runs `load` until `end`. Returns the client, still connected: a paced client is done well before the end, and closing hundreds of
+    /// connections then would delay the requests of the others.
     pub(super) async fn work(
         mut self,
         load: Load,
@@ -68,8 +68,8 @@ impl Client {
                 if pace.next >= end {
                     break;
                 }
-                // One that still waited for its last answer when it was to send is late by the system's fault, and that
-                // counts; one that slept too long is not.
+                // If the previous reply made this request late, the system caused the delay and it counts as latency. If the client
+                // overslept, the delay does not count.
                 if began < pace.next {
                     tokio::time::sleep_until(pace.next.into()).await;
                     began = Instant::now();
@@ -107,7 +107,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends what is to be sent, and waits for all answers.
+    /// Sends the buffered requests and waits for all their replies.
     async fn ask(
         &mut self,
         requests: &mut Requests,
@@ -136,7 +136,7 @@ impl Client {
         Ok(())
     }
 
-    /// xorshift64*.
+    /// Returns the next number of xorshift64*.
     fn random(&mut self) -> u64 {
         self.random ^= self.random >> 12;
         self.random ^= self.random << 25;

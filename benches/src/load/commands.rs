@@ -1,50 +1,49 @@
-//! What a client sends, and whether the answers are right.
+//! Encodes a client's requests and checks the replies.
 //!
-//! Pure: bytes out, bytes in. Every value begins with its key's number, so that an answer is known to be that of its
-//! question.
+//! This module is pure. Every value begins with its key's number, which proves that a reply belongs to its request.
 
 use std::collections::VecDeque;
 
-/// Digits of a key's number, and of what a value begins with.
+/// The number of digits in a key's number.
 const DIGITS: usize = 12;
-/// Begins a key: not as `redis-benchmark` begins its own, whose values are others.
+/// The prefix of every key. It differs from that of `redis-benchmark`, whose values have another format.
 pub(super) const PREFIX: &str = "row:";
 
-/// What an answer counts as.
+/// The kind of operation that a reply completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Set,
     Get,
 }
 
-/// An answer that is waited for.
+/// A reply that the client expects.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
-    /// To a SET. Without a WAIT behind it, it is what the write waits for.
+    /// The reply to a SET. It completes the write unless a WAIT follows.
     Stored { counts: bool },
-    /// To a GET of this key.
+    /// The reply to a GET of this key.
     Value(u64),
-    /// To the WAIT behind a SET: at least one replica.
+    /// The reply to the WAIT after a SET. It must count at least one replica.
     Replicas,
 }
 
-/// The requests that a client has on their way.
+/// The requests that a client has in flight.
 pub(crate) struct Requests {
     set: Vec<u8>,
-    /// Where the digits of key and value stand in `set`.
+    /// The positions of the key's and the value's digits in `set`.
     set_digits: [usize; 2],
     get: Vec<u8>,
-    /// How an answer to a GET begins.
+    /// The first line of a reply to a GET.
     head: Vec<u8>,
-    /// Length of a value.
+    /// The length of a value.
     bytes: usize,
-    /// Sent behind each SET, if anything is.
+    /// The command that follows each SET. It may be empty.
     wait: &'static [u8],
     expected: VecDeque<Expected>,
 }
 
 impl Requests {
-    /// For values of `bytes` bytes; `waits` for one replica to have each write.
+    /// Creates requests for values of `bytes` bytes. With `waits`, each write waits until one replica has it.
     pub(crate) fn new(bytes: usize, waits: bool) -> Self {
         assert!(bytes >= DIGITS, "a value has room for its key's number");
         let key = [PREFIX.as_bytes(), &[b'0'; DIGITS]].concat();
@@ -90,16 +89,16 @@ impl Requests {
         self.expected.push_back(Expected::Value(key));
     }
 
-    /// Whether all is answered.
+    /// Whether every request has its reply.
     pub(crate) fn is_done(&self) -> bool {
         self.expected.is_empty()
     }
 
-    /// Takes the whole answers at the beginning of `input`, and tells `answered` of each operation that is complete. Returns
-    /// how many bytes that were.
+    /// Consumes the whole replies at the start of `input`, and calls `answered` for each complete operation. Returns the number of bytes
+    /// consumed.
     ///
     /// # Errors
-    /// An answer that is not the one to its question.
+    /// When a reply does not match its request.
     pub(crate) fn take(&mut self, input: &[u8], mut answered: impl FnMut(Kind)) -> Result<usize, String> {
         let mut at = 0;
         while at < input.len() {
@@ -122,7 +121,7 @@ impl Requests {
         Ok(at)
     }
 
-    /// Length of the answer to a GET of `key`, once it is whole.
+    /// Checks the reply to a GET of `key`. Returns its length once it is complete.
     fn value(&self, input: &[u8], key: u64) -> Result<Option<usize>, String> {
         let Some(head) = exactly(input, &self.head)? else {
             return Ok(None);
@@ -138,7 +137,7 @@ impl Requests {
     }
 }
 
-/// The length of `wanted`, once `input` begins with it.
+/// Checks that `input` begins with `wanted`. Returns its length once it is complete.
 fn exactly(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
     let there = input.len().min(wanted.len());
     if input[..there] != wanted[..there] {
@@ -147,7 +146,7 @@ fn exactly(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
     Ok((there == wanted.len()).then_some(there))
 }
 
-/// The length of a number above zero, once it is whole.
+/// Checks for an integer reply above zero. Returns its length once it is complete.
 fn replicas(input: &[u8]) -> Result<Option<usize>, String> {
     let Some(end) = input.iter().position(|b| *b == b'\n') else {
         return exactly(&input[..1], b":").map(|_| None);
@@ -158,7 +157,7 @@ fn replicas(input: &[u8]) -> Result<Option<usize>, String> {
     }
 }
 
-/// `number` with leading zeros.
+/// Formats `number` with leading zeros.
 fn digits(mut number: u64) -> [u8; DIGITS] {
     let mut text = [b'0'; DIGITS];
     for digit in text.iter_mut().rev() {
@@ -168,7 +167,7 @@ fn digits(mut number: u64) -> [u8; DIGITS] {
     text
 }
 
-/// What a person is to see of an answer.
+/// Formats the start of a reply for an error message.
 fn shown(bytes: &[u8]) -> String {
     let text = bytes[..bytes.len().min(80)].escape_ascii();
     format!("\"{text}\"")

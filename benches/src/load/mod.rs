@@ -1,7 +1,7 @@
-//! The load generator: a fixed number of clients, each with so many requests on their way, and what their answers took.
+//! The load generator. It runs a fixed number of clients, each with a fixed pipeline depth, and records their latencies.
 //!
-//! One thread drives all clients, since the systems that it loads share the machine's cores with it: a client writes its
-//! requests in one call, and reads what there is in another. Answers are checked; a wrong one ends its client, and is told.
+//! One thread drives all clients, because the systems under test share the machine's cores with it. A client writes its requests in one
+//! call, and reads all available replies in another. Every reply is checked. A wrong one stops its client and is reported.
 
 mod client;
 mod commands;
@@ -17,15 +17,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Clients that connect at a time: fewer than any server's queue of those that it has not accepted yet.
+/// The number of clients that connect at a time. It is below the accept backlog of every server.
 const CONNECT_AT_ONCE: usize = 100;
-/// How long all clients may take to connect, or to end once they should.
+/// How long all clients may take to connect, or to stop.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long clients go on after the end of what is measured, so that it ends under load.
+/// How long clients continue after the measurement, so that it ends under load.
 const OVERTIME: Duration = Duration::from_millis(50);
-/// Latencies are told to three digits.
+/// The significant digits of a recorded latency.
 const DIGITS: u8 = 3;
-/// Of ten operations of a mix, so many are writes.
+/// The number of writes in ten operations of a mix.
 const WRITES_OF_TEN: u64 = 1;
 
 /// What kinds of operations, on which keys.
@@ -40,7 +40,7 @@ pub(crate) enum Test {
 }
 
 impl Test {
-    /// Which operation comes next, by a random number: whether it is a write, and of which of `keys` keys.
+    /// Picks the next operation by a random number. Returns whether it is a write, and a key below `keys`.
     fn draw(self, random: u64, keys: u64) -> (bool, u64) {
         let (what, key) = (random >> 40, random % keys);
         let writes = what % 10 < WRITES_OF_TEN;
@@ -53,21 +53,21 @@ impl Test {
     }
 }
 
-/// What is asked for.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Load {
     pub(crate) test: Test,
     pub(crate) clients: usize,
-    /// Requests of a client at a time.
+    /// The number of requests that a client sends at once.
     pub(crate) pipeline: usize,
-    /// Of a value.
+    /// The size of a value.
     pub(crate) bytes: usize,
-    /// Operations a second, of all clients together; else each sends the next ones when it has its answers.
+    /// Operations per second, of all clients together. Without a rate, each client sends again as soon as it has its replies.
     pub(crate) rate: Option<u32>,
 }
 
 impl Load {
-    /// For people.
+    /// Returns the load's name for a table.
     pub(crate) fn name(self) -> String {
         let test = match self.test {
             Test::Set => "SET",
@@ -86,62 +86,62 @@ impl Load {
     }
 }
 
-/// What the load is put on.
+/// The system that receives a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     pub(crate) address: SocketAddr,
-    /// Whether each write has a `WAIT 1 0` behind it, whose answer it waits for.
+    /// Whether each write is followed by `WAIT 1 0` and waits for its reply.
     pub(crate) waits: bool,
-    /// Keys that there are.
+    /// The number of keys.
     pub(crate) keys: u64,
 }
 
-/// The address of a port on loopback.
+/// Returns the loopback address with this port.
 pub(crate) fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// How long a load is put on.
+/// The duration of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spell {
-    /// Before anything is measured.
+    /// The time before the measurement begins.
     pub(crate) warm_up: Duration,
     pub(crate) measured: Duration,
 }
 
-/// What came of it.
+/// The result of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
-    /// Operations answered.
+    /// The number of completed operations.
     pub(crate) operations: u64,
     pub(crate) seconds: f64,
-    /// What each write took, nanoseconds.
+    /// The latencies of writes, in nanoseconds.
     pub(crate) sets: Histogram<u64>,
-    /// What each read took.
+    /// The latencies of reads, in nanoseconds.
     pub(crate) gets: Histogram<u64>,
-    /// Answers that were wrong, and connections that were lost.
+    /// The number of wrong replies and lost connections.
     pub(crate) wrong: u64,
-    /// The first of them.
+    /// The description of the first such failure.
     pub(crate) first_wrong: Option<String>,
-    /// CPU time per operation of each process, microseconds.
+    /// The CPU time of each process, in microseconds per operation.
     pub(crate) cpu: Times,
-    /// What each of their threads used per operation, the busiest first.
+    /// Each thread's usage per operation, the busiest first.
     pub(crate) threads: Vec<ThreadUse>,
 }
 
 impl Run {
-    /// Operations a second.
+    /// Returns operations per second.
     pub(crate) fn per_second(&self) -> f64 {
         self.operations as f64 / self.seconds
     }
 }
 
-/// A latency for people.
+/// Returns the latency at `quantile`, in milliseconds.
 pub(crate) fn ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1e6
 }
 
-/// What all clients of a run add to.
+/// The latencies and failures of all clients of a run.
 struct Tally {
     sets: Histogram<u64>,
     gets: Histogram<u64>,
@@ -174,11 +174,11 @@ impl Tally {
     }
 }
 
-/// Clients that are connected.
+/// A set of connected clients.
 pub(crate) struct Crowd(Vec<Client>);
 
 impl Crowd {
-    /// Connects `count` clients, and sees that each is served.
+    /// Connects `count` clients, and checks that each is served.
     pub(crate) async fn connect(address: SocketAddr, count: usize) -> Crowd {
         let all = async {
             let (mut clients, mut connecting) = (Vec::with_capacity(count), JoinSet::new());
@@ -197,13 +197,13 @@ impl Crowd {
         Crowd(clients.unwrap_or_else(|_| panic!("{count} clients are not served within {PATIENCE:?}")))
     }
 
-    /// Splits off those behind the first `at`.
+    /// Splits off the clients from index `at` on.
     pub(crate) fn split_off(&mut self, at: usize) -> Crowd {
         Crowd(self.0.split_off(at))
     }
 
-    /// Has all of them do what `load` says; they are gone then. CPU time is that of `processes` in what is measured, and `now`
-    /// is called at its end.
+    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement, and calls `now` at its
+    /// end.
     pub(crate) async fn work<T>(
         self,
         load: Load,

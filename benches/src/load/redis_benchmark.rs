@@ -1,12 +1,12 @@
-//! `redis-benchmark` as the load generator.
+//! Runs `redis-benchmark` as the load generator.
 
 use super::commands::PREFIX;
 use super::{Load, Target, Test};
 use tokio::process::Command;
 
-/// Sends so many SETs or GETs, and returns their rate. The rate leaves out the time that the clients take to connect.
+/// Sends `operations` SETs or GETs, and returns their rate. The rate leaves out the time that the clients take to connect.
 pub(crate) async fn per_second(load: Load, target: Target, operations: u64) -> f64 {
-    // It reads the preloaded keys, so that every GET finds a value. It writes keys of its own.
+    // GETs read the preloaded keys, so each finds a value. SETs write the keys of `redis-benchmark`.
     let key = format!("{PREFIX}__rand_int__");
     let command = if load.test == Test::Set {
         ["-t", "set"]
@@ -29,7 +29,7 @@ pub(crate) async fn per_second(load: Load, target: Target, operations: u64) -> f
     parse(&text).unwrap_or_else(|| panic!("redis-benchmark printed {text:?}"))
 }
 
-/// The second column of the last line.
+/// Parses the second column of the last line.
 fn parse(csv: &str) -> Option<f64> {
     csv.lines()
         .last()?

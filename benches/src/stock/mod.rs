@@ -1,8 +1,8 @@
-//! What Redoubt costs, beside a stock Redis, in one run on one machine.
+//! Compares Redoubt with stock Redis, in one run on one machine.
 //!
-//! Six systems (`systems`) are loaded in turn by the same generator ([`crate::load`]). They take turns round by round, so that
-//! a slow minute of the machine hits all alike, and the median round is told. All processes share the machine's cores, so CPU
-//! time per operation of each is told beside the throughput.
+//! One generator ([`crate::load`]) loads six systems (`systems`). They take turns round by round, so that a slow minute of the machine
+//! affects all alike. The report shows the median round. All processes share the machine's cores, so the report also shows each one's CPU
+//! time per operation.
 
 mod report;
 mod systems;
@@ -14,15 +14,15 @@ pub(crate) use report::markdown;
 use std::time::{Duration, Instant};
 pub(crate) use systems::{GENERATOR, Kind, System};
 
-/// Rounds; the median is told.
+/// The default number of rounds. The report shows the median.
 const ROUNDS: usize = 3;
-/// How long a load is put on a system, in each round. All loads, systems and rounds take some twenty minutes.
+/// The length of one round. All loads, systems and rounds together take about twenty minutes.
 const MEASURED: Duration = Duration::from_millis(1200);
-/// Before anything is measured.
+/// The time before the measurement begins.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// How long a system is left alone before it is loaded.
+/// How long a system rests before a round.
 const SETTLE: Duration = Duration::from_millis(200);
-/// Operations a second where all systems have the same to do: less than any of them can.
+/// Operations per second of the loads with a fixed rate. Every system can sustain it.
 const RATE: u32 = 10_000;
 
 /// What is to be measured; of lists, what is not empty.
@@ -61,14 +61,14 @@ impl Wanted {
             Kind::Dedicated,
             Kind::Shared,
         ];
-        // What proves reads is compared when it is asked for.
+        // The systems that confirm reads by lease or quorum are measured only on request.
         let further = [Kind::Lease, Kind::Quorum];
         let further = further.into_iter().filter(|kind| self.only.contains(kind));
         let all = all.into_iter().filter(|kind| among(&self.only, kind));
         all.chain(further).collect()
     }
 
-    /// In the order of the report. Values of one size come together, since each system is filled with them.
+    /// Returns the loads in the order of the report. They are sorted by value size, because each system is refilled for a new size.
     fn loads(&self) -> Vec<Load> {
         let mut loads = Vec::new();
         for bytes in [100, 4096] {
@@ -84,7 +84,7 @@ impl Wanted {
                         });
                     }
                 }
-                // Of a pipeline the reads would wait for the writes before them, whatever their keys.
+                // These loads have no pipeline. In a pipeline, reads would wait for earlier writes, whatever their keys.
                 for rate in [None, Some(RATE)] {
                     loads.push(Load {
                         test: Test::Clean,
@@ -96,7 +96,7 @@ impl Wanted {
                 }
             }
         }
-        // One client does not reach the rate, nor is there anybody else's write to wait for.
+        // A single client does not reach the rate, and has no other client's writes to wait for.
         loads.retain(|load| load.test != Test::Clean || (load.clients > 1 && load.bytes == 100));
         loads.retain(|load| {
             among(&self.test, &load.test)
@@ -108,12 +108,12 @@ impl Wanted {
     }
 }
 
-/// Whether `one` is wanted.
+/// Whether `wanted` selects `one`. An empty list selects everything.
 pub(crate) fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
     wanted.is_empty() || wanted.contains(one)
 }
 
-/// Whether a load is put on a system.
+/// Whether this load is measured on this system.
 pub(crate) fn is_measured(kind: Kind, load: Load) -> bool {
     match load.test {
         Test::Get | Test::Clean => !kind.reads_as_stock(),
@@ -121,10 +121,10 @@ pub(crate) fn is_measured(kind: Kind, load: Load) -> bool {
     }
 }
 
-/// Runs it, and prints the tables.
+/// Runs the benchmark and prints the tables.
 ///
 /// # Errors
-/// How many answers were wrong, if any.
+/// When a reply was wrong.
 pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     let (kinds, loads) = (wanted.systems(), wanted.loads());
     let mut systems = Vec::new();
@@ -156,7 +156,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     report::wrong(&measured)
 }
 
-/// One round of one load on one system.
+/// Runs one round of one load on one system.
 async fn measure(system: &mut System, load: Load, spell: Spell) -> Measured {
     let target = system.target(load.bytes).await;
     let crowd = Crowd::connect(target.address, load.clients).await;

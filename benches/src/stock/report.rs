@@ -1,4 +1,4 @@
-//! The report.
+//! Formats the results of the comparison with stock Redis.
 
 use super::Kind;
 use crate::cpu;
@@ -13,7 +13,7 @@ pub(crate) struct Measured {
     pub(crate) run: Run,
 }
 
-/// The median round of each load and system, with its share of the first system's throughput.
+/// Returns a table with the median round of each load and system, and its throughput relative to the first system.
 pub(crate) fn table(kinds: &[Kind], loads: &[Load], measured: &[Measured]) -> String {
     let mut table = markdown([
         "load",
@@ -29,7 +29,7 @@ pub(crate) fn table(kinds: &[Kind], loads: &[Load], measured: &[Measured]) -> St
     for load in loads {
         let base = kinds.first().and_then(|kind| median(measured, *load, *kind));
         let base = base.map(Run::per_second);
-        // A load is named once.
+        // Only a load's first row shows its name.
         let mut name = load.name();
         for kind in kinds {
             let Some(run) = median(measured, *load, *kind) else {
@@ -55,9 +55,11 @@ pub(crate) fn table(kinds: &[Kind], loads: &[Load], measured: &[Measured]) -> St
     table.to_string()
 }
 
-/// What Redoubt is meant to reach, load by load, as far as the systems for it were measured: throughput beside twemproxy and
-/// beside WAIT, the master's CPU time per operation beside that of a stock server, and how much later than twemproxy it
-/// answers reads of clean keys.
+/// Returns a table of the figures that Redoubt has goals for. A cell is empty if its reference system was not measured.
+///
+/// - Throughput, relative to twemproxy and to WAIT.
+/// - The master's CPU time per operation, relative to a stock server.
+/// - The latency of clean reads, beyond twemproxy's.
 pub(crate) fn targets(loads: &[Load], measured: &[Measured]) -> String {
     let mut table = markdown([
         "load",
@@ -101,10 +103,10 @@ pub(crate) fn targets(loads: &[Load], measured: &[Measured]) -> String {
     table.to_string()
 }
 
-/// Whether every answer was right.
+/// Checks that every reply was right.
 ///
 /// # Errors
-/// How many were not, and the first one of each round.
+/// When a round had wrong replies. The error gives their number and the first one, for each round.
 pub(crate) fn wrong(measured: &[Measured]) -> Result<(), String> {
     let mut lines = Vec::new();
     for Measured { system, load, run } in measured {
@@ -121,7 +123,7 @@ pub(crate) fn wrong(measured: &[Measured]) -> Result<(), String> {
     Err(lines.join("\n"))
 }
 
-/// How many times `other`, for people.
+/// Formats `this` as a multiple of `other`.
 fn times(this: f64, other: f64) -> String {
     if other > 0.0 {
         format!("{:.2}", this / other)
@@ -130,7 +132,7 @@ fn times(this: f64, other: f64) -> String {
     }
 }
 
-/// An empty table that people and markdown can read.
+/// Returns an empty Markdown table.
 pub(crate) fn markdown<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
@@ -162,7 +164,7 @@ mod tests {
         rate: None,
     };
 
-    /// A run in which every read took as many microseconds as are told.
+    /// Returns a run in which every read took `us` microseconds.
     fn measured(system: Kind, operations: u64, us: u64, cpu: &[(&str, f64)]) -> Measured {
         let mut gets = Histogram::new(3).unwrap();
         gets.record_n(us * 1000, operations).unwrap();

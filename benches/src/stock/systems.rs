@@ -7,16 +7,16 @@ use redoubt_tests::{DevCluster, Options, Server, eventually, info_field};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Keys of a value's size: what all systems hold together stays below 2 GB.
+/// Returns the number of keys for a value size. All systems together hold less than 2 GB.
 const fn keys(bytes: usize) -> u64 {
     if bytes <= 1024 { 100_000 } else { 10_000 }
 }
 
-/// The name of this process among those of a system.
+/// The name of this process in a system's list of processes.
 pub(crate) const GENERATOR: &str = "load";
-/// How long replicas may take to follow.
+/// How long replicas may take to come online.
 const FOLLOW_MAX: Duration = Duration::from_secs(30);
-/// A server that answers a write when it is on its disk. Its log is not rewritten in between: that would cost it time.
+/// The flags of a server that syncs each write before it replies. AOF rewrites are off, because they would slow it down.
 const ALWAYS: [&str; 6] = [
     "--appendonly",
     "yes",
@@ -51,7 +51,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// For people.
+    /// Returns the system's name for a table.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Stock => "stock",
@@ -66,13 +66,13 @@ impl Kind {
         }
     }
 
-    /// Whether it answers reads as a stock server does: these are not measured twice.
+    /// Whether the system serves reads like a stock server, so that its reads need no measurement of their own.
     pub(crate) fn reads_as_stock(self) -> bool {
         matches!(self, Kind::Always | Kind::Wait)
     }
 }
 
-/// What has to be kept for a system to run.
+/// The handles that keep a system running.
 enum Runs {
     Servers(Vec<Server>),
     Behind(Server, Twemproxy),
@@ -80,24 +80,24 @@ enum Runs {
     Elsewhere,
 }
 
-/// A system that runs.
+/// A running system.
 pub(crate) struct System {
     pub(crate) kind: Kind,
     address: SocketAddr,
-    /// Its processes, by name.
+    /// The name and id of each process.
     processes: Vec<(String, u32)>,
     runs: Runs,
-    /// Size of the values that its keys have.
+    /// The size of the values that the system currently holds.
     filled: Option<usize>,
 }
 
 impl System {
-    /// Starts one.
+    /// Starts a system.
     pub(crate) async fn start(kind: Kind) -> System {
         System::start_in(kind, Vec::new()).await
     }
 
-    /// Starts one, with more variables for Redoubt's programs.
+    /// Starts a system, with further environment variables for Redoubt's programs.
     pub(crate) async fn start_in(kind: Kind, env: Vec<(&'static str, String)>) -> System {
         let named = |servers: &[Server]| {
             let name = |i| match i {
@@ -156,7 +156,7 @@ impl System {
         }
     }
 
-    /// What a load with values of `bytes` bytes is put on. Every key has such a value.
+    /// Returns the target for a load with values of `bytes` bytes. First gives every key such a value, if necessary.
     pub(crate) async fn target(&mut self, bytes: usize) -> Target {
         let target = Target {
             address: self.address,
@@ -170,13 +170,13 @@ impl System {
         target
     }
 
-    /// Its processes, and this one, which loads it.
+    /// Returns the system's processes and the load generator.
     pub(crate) fn processes(&self) -> Vec<(String, u32)> {
         let own = (GENERATOR.to_owned(), std::process::id());
         self.processes.iter().cloned().chain([own]).collect()
     }
 
-    /// A client of its journal, if it has one.
+    /// Returns a client of the system's journal, if it has one.
     pub(crate) fn journal(&self) -> Option<Client> {
         match &self.runs {
             Runs::Cluster(cluster) => Some(cluster.journal()),
@@ -184,7 +184,6 @@ impl System {
         }
     }
 
-    /// Ends it.
     pub(crate) async fn stop(self) {
         match self.runs {
             Runs::Servers(servers) => drop(servers),
@@ -195,7 +194,7 @@ impl System {
     }
 }
 
-/// A server with two replicas that follow it.
+/// Starts a server and two replicas, and waits until both are online.
 async fn replicated() -> Vec<Server> {
     let args = [&ALWAYS[..], &["--repl-diskless-sync-delay", "0"]].concat();
     let mut servers = vec![Server::start(&args).await];

@@ -1,4 +1,4 @@
-//! twemproxy (`nutcracker`), as what a plain proxy costs.
+//! Runs twemproxy (`nutcracker`), which shows what a plain proxy costs.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-/// How long it may take to listen.
+/// How long twemproxy may take to listen.
 const START_MAX: Duration = Duration::from_secs(10);
 
-/// A running one, in front of one server. It ends with this.
+/// A twemproxy process in front of one server. Dropping this value kills it.
 pub(crate) struct Twemproxy {
     pub(crate) port: u16,
     child: Child,
@@ -17,11 +17,11 @@ pub(crate) struct Twemproxy {
 }
 
 impl Twemproxy {
-    /// Starts one in front of the server at `server`.
+    /// Starts twemproxy in front of the port `server`.
     pub(crate) async fn start(server: u16) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = dir.path().join("nutcracker.yml");
-        // Both are free: a cluster would use them.
+        // Both ports are free, because they lie in a block that is reserved for a whole cluster.
         let port = redoubt_tests::free_port();
         let stats = port + 101;
         let text = format!(
@@ -52,7 +52,7 @@ impl Twemproxy {
         }
     }
 
-    /// Its process.
+    /// Returns the process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id().expect("it runs")
     }

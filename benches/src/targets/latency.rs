@@ -1,4 +1,4 @@
-//! The latency of a lone client's SETs, and of reads that need no commit.
+//! Measures the latency of a single client's SETs, and of reads that need no commit.
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
@@ -14,7 +14,7 @@ use redoubt_tests::free_base;
 const SET_MULTIPLE_MAX: f64 = 1.3;
 /// The goal for the p99 of clean GETs, beyond twemproxy's.
 const CLEAN_LATER_US_MAX: f64 = 100.0;
-/// What the generator's SET adds to its value in the replication stream.
+/// The bytes that the generator's SET takes in the replication stream, besides its value.
 pub(super) const SET_OVERHEAD_BYTES: usize = 44;
 
 pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {

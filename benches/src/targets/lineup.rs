@@ -60,7 +60,7 @@ impl Lineup {
     }
 }
 
-/// One round of the built-in generator.
+/// Runs one round of the built-in generator.
 pub(super) async fn measure(system: &mut System, load: Load, spell: Spell) -> Result<Run, String> {
     let target = system.target(load.bytes).await;
     let crowd = Crowd::connect(target.address, load.clients).await;

@@ -1,7 +1,7 @@
-//! Which thread would limit the throughput if every thread had a core of its own.
+//! Estimates which thread would limit the throughput if every thread had a core of its own.
 //!
-//! A thread that needs 5 µs per operation is full at 200,000 operations a second. This is an extrapolation: batches have other sizes
-//! on more cores.
+//! A thread that needs 5 µs per operation saturates at 200,000 operations a second. This is an extrapolation: batches have other sizes on
+//! more cores.
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
@@ -13,7 +13,7 @@ use crate::threads::ThreadUse;
 const PROXY_THREADS: usize = 4;
 /// The goal for the proxy's busiest thread, per operation.
 const PROXY_US_MAX: f64 = 6.0;
-/// The goal for the throughput at which the first thread is full, as a multiple of that at which a plain server's is.
+/// The goal for the throughput at which the first thread saturates, as a multiple of the same figure for a plain server.
 const FULL_AT_MIN: f64 = 2.0;
 /// The table leaves out threads that use less per operation.
 const SHOWN_US_MIN: f64 = 0.05;
@@ -69,7 +69,7 @@ pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String
     Ok(())
 }
 
-/// The busiest thread of the processes whose name begins with `prefix`, except the generator.
+/// Returns the busiest thread of the processes whose name begins with `prefix`, except the generator.
 fn busiest<'a>(run: &'a Run, prefix: &str) -> Result<&'a ThreadUse, &'static str> {
     let mut threads = run.threads.iter().filter(|t| t.process != GENERATOR);
     threads

@@ -1,4 +1,4 @@
-//! Where a lone client's SET spends its time. Each step is measured from outside, on a system that has only that part of the path.
+//! Shows where a single client's SET spends its time. Each step is measured from outside, on a system that has only that part of the path.
 
 use super::latency::SET_OVERHEAD_BYTES;
 use super::lineup::measure;

@@ -1,4 +1,4 @@
-//! Operations a second beside other systems, and what they cost Redoubt.
+//! Compares Redoubt's throughput with other systems, and measures its latency and CPU time.
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure, tail};
@@ -19,7 +19,7 @@ const ESTIMATE: Spell = Spell {
 /// The goal for large SETs, as a multiple of twemproxy's throughput.
 const LARGE_GOAL: f64 = 0.7;
 
-/// The goal for small values, as a multiple of a plain server's throughput. Those for GETs apply only to `redis-benchmark`.
+/// Returns the goal for small values, as a multiple of a plain server's throughput. The goals for GETs apply only to `redis-benchmark`.
 fn goal(load: Load) -> f64 {
     let (set, get) = match (load.clients, load.pipeline) {
         (50, 1) => (0.6, 1.0),
@@ -54,7 +54,7 @@ pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), Stri
 }
 
 pub(super) async fn by_redis_benchmark(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
-    // It can't send a WAIT behind each SET.
+    // `redis-benchmark` can't send a WAIT after each SET.
     let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy]);
     let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
     for load in wanted.loads(Part::RedisBenchmark) {
@@ -139,7 +139,7 @@ impl Rates {
     }
 }
 
-/// One round. If it writes to a journal, the entries are read back afterwards to count the SETs per append.
+/// Runs one round. If it writes to a journal, reads the entries back afterwards to count the SETs per append.
 async fn count_appends(system: &mut System, load: Load, spell: Spell) -> Result<(Run, Option<f64>), String> {
     let Some(journal) = system.journal().filter(|_| load.test == Test::Set) else {
         return Ok((measure(system, load, spell).await?, None));

@@ -1,4 +1,4 @@
-//! A value of the session that a hand-written `poll` reads, and at times waits for.
+//! Lets a hand-written `poll` read a value of the session, and wait for it to change.
 
 use redoubt_env::net::BoxFuture;
 use std::task::Context;
@@ -18,7 +18,7 @@ impl<T: Clone + Send + Sync + 'static> Watched<T> {
         }
     }
 
-    /// The current value.
+    /// Returns the current value.
     pub(crate) fn get(&mut self) -> T {
         let value = self.receiver.borrow_and_update();
         if value.has_changed() {
@@ -27,7 +27,7 @@ impl<T: Clone + Send + Sync + 'static> Watched<T> {
         value.clone()
     }
 
-    /// The current value. The task is woken when it changes.
+    /// Returns the current value, and wakes the task when it changes.
     pub(crate) fn follow(&mut self, cx: &mut Context<'_>) -> T {
         let value = self.get();
         self.wake_on_change(cx);
@@ -38,7 +38,7 @@ impl<T: Clone + Send + Sync + 'static> Watched<T> {
     pub(crate) fn wake_on_change(&mut self, cx: &mut Context<'_>) {
         let changed = self.changed.get_or_insert_with(|| {
             let mut receiver = self.receiver.clone();
-            // The session has the sender, and outlives whoever watches.
+            // The session holds the sender, and outlives every watcher.
             Box::pin(async move { drop(receiver.changed().await) })
         });
         if changed.as_mut().poll(cx).is_ready() {

@@ -1,4 +1,4 @@
-//! Whether a server may be fed or promoted, by what it and the last master are (H17). Pure: words and verdicts.
+//! Decides whether a server may be fed or promoted, by comparing it with the last master (H17). It does no I/O.
 
 use super::look::Look;
 use redoubt_client::Session;
@@ -6,20 +6,20 @@ use redoubt_env::planted;
 use redoubt_rdb::reads_files_of;
 use redoubt_resp::fitness::Fitness;
 
-/// What decides beside INFO whether a replica's data is what its master's is.
+/// The settings that decide, together with INFO, whether a replica's data equals its master's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// `databases`.
     pub databases: u64,
-    /// `replica-read-only`: nobody but the master wrote.
+    /// `replica-read-only`: only the master has written.
     pub read_only: bool,
-    /// `replica-ignore-maxmemory`: nothing was evicted but by the master.
+    /// `replica-ignore-maxmemory`: only the master has evicted keys.
     pub ignores_maxmemory: bool,
     /// Modules, with their versions.
     pub modules: Vec<(String, u64)>,
 }
 
-/// What a server that was looked at understands.
+/// Returns the version, databases and modules of the server in `look`.
 pub fn fitness_of(look: &Look) -> Fitness {
     Fitness::new(
         &look.server,
@@ -28,8 +28,8 @@ pub fn fitness_of(look: &Look) -> Fitness {
     )
 }
 
-/// Why no base can be made of what a server holds that answered `FUNCTION DUMP` with `dump`. It can be served all the same: all that is lost is
-/// room, as the journal is never trimmed.
+/// Returns why no base can be made of a server's data, judged by its reply `dump` to `FUNCTION DUMP`. Such a server can still serve. The
+/// only cost is space, because the journal is never trimmed.
 pub fn not_to_be_folded(dump: &[u8]) -> Option<String> {
     let why = reads_files_of(dump).err()?;
     Some(format!(
@@ -38,7 +38,7 @@ pub fn not_to_be_folded(dump: &[u8]) -> Option<String> {
 }
 
 impl Look {
-    /// Why this server must not be fed what the journal holds, whose `last` session is that.
+    /// Returns why this server must not be fed from a journal whose last session is `last`.
     pub fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
         let last = Fitness::parse(&last?.server)?;
         fitness_of(self)
@@ -46,8 +46,8 @@ impl Look {
             .filter(|_| !planted::on("h17_any_server"))
     }
 
-    /// Why this replica must not be promoted, whatever it was fed. A server of ours boots as a replica, so whatever it counts
-    /// since its start is of the journal's commands: one is too many, also if it was passed over long before this takeover.
+    /// Returns why this replica must not be promoted, however far it was fed. A cell's server starts as a replica, so every failed command
+    /// since its start came from the journal. One is too many, even from long before this takeover.
     pub fn not_to_be_promoted(&self, last: Option<&Session>) -> Option<String> {
         if let Some(why) = self.not_to_be_fed(last) {
             return Some(why);

@@ -1,7 +1,6 @@
-//! One look at the server, and what follows from it alone.
+//! Decides from one inspection of the server whether it may be promoted, resumed or demoted, and why not.
 //!
-//! Decides whether a server may be promoted, resumed, or demoted, and what it is told when it may not. Pure:
-//! an INFO answer, the journal's word, and a verdict.
+//! It does no I/O: it takes an INFO reply and the journal's state, and returns a verdict.
 
 use super::fitness::{Settings, fitness_of};
 use redoubt_client::{Description, Session as SessionRecord};
@@ -11,22 +10,22 @@ use redoubt_types::limits::{OVERLAP_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::{Lineage, Offset, ReplId, RunId};
 use std::fmt;
 
-/// The oldest major version that is served (H23): below it effects carry relative TTLs, so that a late replay
-/// lengthens every one. Valkey counted on from 7.2.
+/// The oldest major version that is served (H23). Older versions replicate relative TTLs, which a late replay would lengthen. Valkey's
+/// version numbers continue from 7.2.
 const MAJOR_MIN: u32 = 7;
 
-/// What a server said about itself, in one answer.
+/// The state that a server reported in one inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Look {
     /// Sections `server`, `persistence` and `stats`.
     pub server: ServerInfo,
     /// Section `replication`.
     pub replication: ReplicationInfo,
-    /// What decides beside them.
+    /// The settings that matter beside those sections.
     pub settings: Settings,
 }
 
-/// What the journal says of its last writer: the part that decides what a master may do.
+/// The part of the journal's state that decides what a master may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Past {
     /// The newest session record.
@@ -48,32 +47,32 @@ impl From<Description> for Past {
 }
 
 impl Past {
-    /// Whether the journal is of a server that is being adopted, or was until the adoption ended: no proxy has served it, so it has
-    /// writes that are nowhere else, and nothing of the journal was promised to anybody (H22).
+    /// Whether the journal comes from an adoption, and no proxy has served its server yet. That server then has writes that exist nowhere
+    /// else, and no client has a guarantee for the journal's data (H22).
     ///
-    /// A proxy records a session before it hands over a byte, an adoption never does.
+    /// A proxy records a session before it appends a byte. An adoption never records one.
     pub fn is_unserved(&self) -> bool {
         self.session.is_none() && self.tail > Offset::ZERO
     }
 }
 
-/// Which process is to be promoted, and where.
+/// The process to promote, and the position that it must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promotion {
     /// The process.
     pub run_id: RunId,
-    /// The replid it must have been fed under: the lineage's last.
+    /// The replid that it must have been fed under: the lineage's last.
     pub replid: ReplId,
-    /// The offset it must have been fed to, exactly: the journal's final tail.
+    /// The exact offset that it must have been fed to: the journal's final tail.
     pub at: Offset,
 }
 
 /// Why a replica may not be promoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotYet {
-    /// It is on its way; look again.
+    /// It is still being fed. Inspect it again.
     Feeding(String),
-    /// It is not what it was when this began: begin again.
+    /// It has changed since the takeover began. Start over.
     Changed(String),
 }
 
@@ -86,23 +85,23 @@ impl fmt::Display for NotYet {
 }
 
 impl Look {
-    /// The server's name and version.
+    /// Returns the server's name and version.
     pub fn name(&self) -> String {
         fitness_of(self).name()
     }
 
-    /// Whether it says that it is a master.
+    /// Whether the server reports that it is a master.
     pub fn is_master(&self) -> bool {
         self.replication.role == Role::Master
     }
 
-    /// Where a replica's master is said to be, `host:port`.
+    /// Returns the `host:port` of a replica's master.
     pub fn master_address(&self) -> Option<String> {
         let r = &self.replication;
         Some(format!("{}:{}", r.master_host.as_ref()?, r.master_port?))
     }
 
-    /// Why this server can't be served at all, whatever it holds.
+    /// Returns why this server can't be served at all, whatever data it holds.
     pub fn unsupported(&self) -> Option<String> {
         (self.server.version.0 < MAJOR_MIN && !planted::on("h23_any_version")).then(|| {
             format!(
@@ -113,29 +112,29 @@ impl Look {
         })
     }
 
-    /// Whether this *master* is the one that the journal's last session was about, with nothing in between:
-    /// capture may then go on from the journal's tail.
+    /// Whether this *master* is the server of the journal's last session, with no other history in between. Capture may then continue from
+    /// the journal's tail.
     ///
-    /// The run_id alone would do if nobody else ever touched a server; the replid alone binds the process
-    /// already. Both are asked.
+    /// The run_id alone would do if only the proxy ever changed a server, and the replid alone already identifies the process. Both are
+    /// checked.
     pub fn resumable(&self, past: &Past) -> bool {
         let last = past.lineage.last().replid;
         let r = &self.replication;
         let directly = r.replid == last;
         let Some(record) = &past.session else {
-            // What is not in the journal yet can be lost by a failover from here on: no more than that of any master. An adoption that
-            // goes on brings the rest.
+            // From here on, a failover can lose the writes that the journal lacks. Allow no more of them than any master may have. A
+            // resumed adoption copies the rest.
             let gap = r.offset.since(past.tail);
             return directly && past.is_unserved() && gap.is_some_and(|gap| gap <= UNCOMMITTED_BYTES_MAX);
         };
-        // Promoted, and the lineage record was never made: what it wrote since is behind the tail.
+        // The server was promoted, but the lineage was never recorded. Its writes since then all follow the tail.
         let promoted_at_tail = r.replid2 == Some(last) && r.second_offset == Some(past.tail);
         let named = directly || (promoted_at_tail && !planted::on("resume_only_what_is_named"));
         record.run_id == self.server.run_id && named && !planted::on("resume_nothing")
     }
 
-    /// Whether the server's data is of the journal's history, with or without a suffix of its own: it can be
-    /// fed again without losing anything that was ever acknowledged.
+    /// Whether the server's data belongs to the journal's history, with or without a suffix of its own. It can then be fed again without
+    /// losing an acknowledged write.
     pub fn is_known(&self, past: &Past) -> bool {
         let known = |id: &ReplId| past.lineage.end_of(id, past.tail).is_some();
         if planted::on("foreign_is_fed") {
@@ -145,7 +144,8 @@ impl Look {
         known(&self.replication.replid) || (before.is_some_and(known) && !planted::on("stale_is_foreign"))
     }
 
-    /// Why this replica's stream is not the journal's (H26). The journal must have been asked after the server, or its tail be final.
+    /// Returns why this replica's stream is not the journal's (H26). The journal must have been asked after the server, or its tail must be
+    /// final.
     pub(crate) fn foreign_stream(&self, past: &Past) -> Option<String> {
         let r = &self.replication;
         let end = past.lineage.end_of(&r.replid, past.tail);
@@ -158,11 +158,11 @@ impl Look {
         })
     }
 
-    /// How many bytes at the end of this *master's* history the journal does not have.
+    /// Returns how many bytes at the end of this *master's* history the journal lacks.
     ///
-    /// Its replid may be one that the journal never heard of: promoted from X at 300, it wrote up to 350 under Y, and the nodes that knew of
-    /// Y are lost. What is left of the journal ends at 200, under X. Then the server holds 150 bytes that are nowhere else: up to 300 its
-    /// history is X's. When nothing tells where the two part, all of it counts.
+    /// The journal may not know its replid. Suppose that it was promoted from X at 300 and wrote up to 350 under Y, and the nodes that knew
+    /// Y are lost. The surviving journal ends at 200, under X. The server's history is X's up to 300, so it holds 150 bytes that exist
+    /// nowhere else. If the point where the histories diverge is unknown, all bytes count.
     pub fn beyond(&self, past: &Past) -> u64 {
         let r = &self.replication;
         let end_of = |id: &ReplId| past.lineage.end_of(id, past.tail);
@@ -171,7 +171,7 @@ impl Look {
         r.offset.since(shared.unwrap_or(Offset::ZERO)).unwrap_or(0)
     }
 
-    /// How many bytes before `at` the server can show again, to be compared with the journal's (H16).
+    /// Returns how many bytes before `at` the server can send again, to be compared with the journal's (H16).
     pub fn overlap(&self, at: Offset) -> u64 {
         let behind = self.replication.offset.since(at).unwrap_or(0);
         self.replication
@@ -181,10 +181,10 @@ impl Look {
             .min(at.get())
     }
 
-    /// Whether this server may be told REPLICAOF NO ONE (H16).
+    /// Checks that this server may get REPLICAOF NO ONE (H16).
     ///
     /// # Errors
-    /// Why not, and whether waiting can help.
+    /// When it may not. The error says whether waiting can help.
     pub fn promotable(&self, want: &Promotion) -> Result<(), NotYet> {
         let r = &self.replication;
         if self.server.run_id != want.run_id {
@@ -196,8 +196,8 @@ impl Look {
         if self.is_master() {
             return Err(NotYet::Changed("somebody else made it a master".to_owned()));
         }
-        // A full sync whose loading fails leaves an empty server that still says `master_repl_offset` N: only
-        // a link that is up says that the data is there.
+        // A full sync whose loading fails leaves an empty server that still reports `master_repl_offset` N. Only a link that is up proves
+        // that the data is there.
         let linked =
             r.link_up && !r.sync_in_progress && !self.server.loading && r.slave_repl_offset == Some(r.offset);
         if !linked && !planted::on("h16_promote_without_link") {
@@ -224,10 +224,10 @@ impl Look {
         Ok(())
     }
 
-    /// Whether this is what `want` looks like once promoted.
+    /// Checks that this is the server of `want` after its promotion.
     ///
     /// # Errors
-    /// What it is instead.
+    /// When it is not. The error describes the server.
     pub fn was_promoted(&self, want: &Promotion) -> Result<(), String> {
         let r = &self.replication;
         let process = self.server.run_id == want.run_id;

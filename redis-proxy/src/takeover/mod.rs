@@ -1,8 +1,8 @@
-//! Takeover: the one way to become master, from a server that is there to clients that are served.
+//! Runs the takeover, the one way in which a server becomes the master that serves clients.
 //!
-//! [`core`] decides what is done next; [`Cell`] drives it: one action at a time, each answered by an event,
-//! with the epoch's lease kept beside them all. Promises that clients are shown a session only while the core
-//! says so, and that the lease of an epoch that leads nowhere is not kept. Knows nothing of clients.
+//! [`core`] decides the next action, and [`Cell`] performs it and returns its result as an event. The epoch's lease is renewed throughout.
+//! Clients see a session only while the core says to serve, and the lease of an epoch that can't serve is not renewed. This module knows
+//! nothing of clients.
 
 mod aside;
 pub mod core;
@@ -47,9 +47,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use will::{Had, Will};
 
-/// How long clients may take to get their answers when another cell is to take over: a commit, and an ordinary command.
+/// How long clients may take to get their replies in a handover. It allows for a commit and an ordinary command.
 const HAND_OVER_CLIENTS_MAX: Duration = Duration::from_millis(100);
-/// How long a lease is tried to be given back before its server is looked at again.
+/// How long to try to release a lease before the server is inspected again.
 const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(1);
 
 /// One cell: a server, its proxy, and the journal.
@@ -60,35 +60,35 @@ pub struct Cell {
     upstream: Upstream,
     /// Random per process, so that a lease binds one process (H14).
     holder: HolderId,
-    /// The port that clients connect to, and where other cells reach this one.
+    /// The port that clients connect to. `reached_at` is where other cells reach this one.
     port: u16,
     reached_at: Option<String>,
-    /// Who writes, as the journal tells it.
+    /// The current writer, according to the journal.
     whereabouts: watch::Sender<Whereabouts>,
-    /// Why this cell does not.
+    /// Why this cell does not serve.
     waits: watch::Sender<Waits>,
-    /// The last look at the server.
+    /// The last observation of the server.
     seen: watch::Sender<Seen>,
-    /// The epoch that is to end for another cell.
+    /// The epoch that must end for a handover.
     hand_over: watch::Sender<Option<Epoch>>,
     serving: watch::Sender<Option<Arc<Session>>>,
     /// How many sessions have begun.
     sessions: Arc<AtomicU64>,
     performer: Performer,
-    /// The lease of the epoch that is on its way to serving.
+    /// Renews the lease of an epoch that does not serve yet.
     keeper: Option<LeaseKeeper>,
-    /// Where it stands for the process that is started next.
+    /// The file that records the epoch for the next process.
     will: Option<Will>,
     /// Whether clients were served under the last epoch.
     served: bool,
     /// The last epoch that was granted.
     epoch: Option<Epoch>,
-    /// What was last waited for, so that it is logged once.
+    /// The last reason for waiting, so that it is logged once.
     waiting: String,
 }
 
 impl Cell {
-    /// A cell whose server is `upstream`, that shows its session through `serving` and counts it among `sessions`; clients connect to
+    /// Creates a cell whose server is `upstream`. It publishes its session in `serving` and counts it in `sessions`. Clients connect to
     /// `port`.
     pub fn new(
         env: Env,
@@ -132,7 +132,7 @@ impl Cell {
         }
     }
 
-    /// Follows who writes, and tells the journal's leader of this cell, for as long as the tasks are kept.
+    /// Starts the tasks that follow the writer and report this cell to the leader. They run until they are dropped.
     pub(crate) fn tell_others(&self) -> ([Task<()>; 3], Told) {
         let (whereabouts, waits) = (self.whereabouts.subscribe(), self.waits.subscribe());
         let (seen, server) = (self.seen.clone(), self.seen.subscribe());
@@ -175,9 +175,8 @@ impl Cell {
         )
     }
 
-    /// Walks the way to become master, serves, and begins again when a session ends, until `stop` is ready.
-    /// Then the session ends in order: what was captured is committed, and the lease is given back, so that
-    /// the next one who wants it need not wait.
+    /// Takes over, serves, and starts again when a session ends, until `stop` is ready. It then commits the captured bytes and releases the
+    /// lease, so that the next writer need not wait.
     pub async fn run(mut self, stop: impl Future<Output = ()>) {
         let (stopping, stopped) = watch::channel(false);
         let told = async {
@@ -193,7 +192,7 @@ impl Cell {
         self.give_back(RPC_DEADLINE).await;
     }
 
-    /// Gives the lease back, if there is one: nothing is served under it any more.
+    /// Releases the lease, if there is one. Nothing may be served under it any more.
     async fn give_back(&mut self, deadline: Duration) {
         let Some(epoch) = self.epoch else { return };
         let ended = self.served.then(|| self.env.wall());
@@ -210,7 +209,7 @@ impl Cell {
         }
     }
 
-    /// Gives back what the last process on this machine had when it died.
+    /// Releases the lease that the previous process on this machine held when it died.
     async fn end_predecessor(&mut self) {
         let Some((will, left)) = Will::open(&self.env, &self.config.aside_dir, &self.config.journal) else {
             return;
@@ -252,7 +251,7 @@ impl Cell {
             );
             self.tell(&action);
             if !core.holds_epoch() {
-                // Renewing it would keep others waiting for a cell that has begun anew.
+                // Renewing the lease would keep others waiting for a cell that has started over.
                 self.keeper = None;
             }
             let mut stops = stopped.clone();
@@ -270,7 +269,7 @@ impl Cell {
                 action => tokio::select! {
                     biased;
                     _ = stopped.wait_for(|stops| *stops) => return,
-                    // The lease may be given back before its end.
+                    // The lease may be released before it expires.
                     Ok(()) = news.changed(), if waits_for_lease => Event::Done,
                     why = fenced(self.keeper.as_ref()) => Event::Fenced(why),
                     event = self.performer.perform(action) => event,
@@ -301,7 +300,7 @@ impl Cell {
         ));
     }
 
-    /// Whoever is started here next learns of the epoch, and whether it `served`.
+    /// Records the epoch, and whether it `served`, for the next process on this machine.
     fn leave_to_next(&mut self, served: bool) {
         self.served = served;
         if let (Some(will), Some(epoch)) = (&self.will, self.epoch) {
@@ -319,11 +318,11 @@ impl Cell {
         let began = self.env.now();
         let reason = match (self.keeper.take(), self.performer.take_link()) {
             (Some(keeper), Some(link)) => self.session(serving, keeper, link, stop).await,
-            // Only a bug leads here, and beginning again costs one epoch.
+            // Only a bug leads here, and starting over costs one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
         if matches!(reason, EndReason::Shutdown | EndReason::ServerChanged(_)) {
-            // Whoever has a server that can serve need not wait.
+            // A cell with a working server then need not wait for the lease.
             self.give_back(GIVE_BACK_DEADLINE).await;
         }
         Event::Ended {
@@ -355,7 +354,7 @@ impl Cell {
         let session = Session::new(grant.epoch, replid, run_id, upstream, hold, uncommitted_max);
         let session = Arc::new(session);
         if self.config.shared_upstream {
-            // What it may do, all who share a connection may.
+            // All shared clients have this user's permissions.
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
@@ -395,7 +394,7 @@ impl Cell {
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
         if self.hand_over.send_replace(None).is_some() {
-            // Nobody else took over: the server may still be as still as it was made for that.
+            // No other cell took over, so the server's writes may still be paused for the handover.
             let goes_on = still::go_on(&session, &self.env);
             drop(self.env.timeout(PROVE_DEADLINE, goes_on).await);
         }
@@ -411,7 +410,7 @@ impl Cell {
             }
             tracing::info!(epoch = %grant.epoch, "another cell is to take over");
             leaving.leave();
-            // Whoever has no answer by then waits for something that may never come.
+            // A client without a reply by then is blocked on something that may never happen.
             let left = env
                 .timeout(HAND_OVER_CLIENTS_MAX, leaving.presence.all_left())
                 .await;
@@ -433,7 +432,7 @@ impl Cell {
         reason
     }
 
-    /// Watches the session's lease and its server, for as long as the tasks are kept.
+    /// Starts the tasks that watch the session's lease and its server. They run until they are dropped.
     fn watch(&self, session: &Arc<Session>, keeper: &LeaseKeeper) -> [Task<()>; 2] {
         let lapse = LapseWatch {
             env: self.env.clone(),
@@ -454,7 +453,7 @@ impl Cell {
         ]
     }
 
-    /// Logs what is done next; what is merely waited for, once.
+    /// Publishes why the cell waits, and logs the next action. A repeated reason for waiting is logged once.
     fn tell(&mut self, action: &Action) {
         match action {
             Action::Wait { why, refused, .. } => {
@@ -466,12 +465,12 @@ impl Cell {
                     .send_if_modified(|told| std::mem::replace(told, waits.clone()) != waits);
             }
             Action::Look | Action::Describe | Action::Acquire => {}
-            // Whoever goes on has nothing that keeps it.
+            // The takeover is making progress, so there is no reason for waiting.
             _ => drop(self.waits.send_replace(Waits::default())),
         }
         match action {
             Action::Look | Action::Describe => {}
-            // Asked again and again.
+            // A standby repeats this request constantly.
             Action::Acquire if self.waiting.starts_with(core::STANDS_BY) => {}
             Action::Wait { why, .. } if *why == self.waiting => {}
             Action::Wait {

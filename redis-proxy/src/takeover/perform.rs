@@ -1,4 +1,4 @@
-//! Does what the takeover's core says, one action at a time, and tells how it went.
+//! Performs the actions of the takeover's core, one at a time, and returns their results.
 
 use super::aside::Former;
 use super::look::Past;
@@ -14,17 +14,17 @@ use redoubt_types::{HolderId, Offset, RunId};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long one operation on the journal is tried. Longer than an election, so that losing a leader in the
-/// middle of a takeover does not begin it anew.
+/// How long one operation on the journal is retried. It is longer than an election, so that losing a leader does not restart the takeover.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
-/// How often a step that a test holds looks whether it may go on.
+/// How often a step that a test holds checks whether it may continue.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
-/// How often saving a former master's dataset is tried. After that it is given up: a full disk must not leave a cluster without a standby.
+/// The number of attempts to save a former master's dataset. There is a limit because a full disk must not leave a cluster without a
+/// standby.
 const ASIDE_ATTEMPTS: u32 = 3;
 /// The pause between those attempts, so that a brief fault does not use them all up.
 const ASIDE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Hands for the core: the server, the journal, and the capture link on its way to a session.
+/// Acts for the core on the server and the journal, and keeps the capture link until the session begins.
 pub(super) struct Performer {
     env: Env,
     client: Client,
@@ -33,11 +33,11 @@ pub(super) struct Performer {
     lease: Duration,
     upstream: Upstream,
     listening_port: u16,
-    /// Where clients of other cells reach this one.
+    /// The address to which other cells forward clients.
     reached_at: String,
     server: Server,
     aside_dir: PathBuf,
-    /// Attempts in a row to save a dataset there that failed.
+    /// The number of failed attempts in a row to save a dataset.
     aside_failures: u32,
     link: Option<Link>,
 }
@@ -67,14 +67,14 @@ impl Performer {
         }
     }
 
-    /// The link that capture was attached with, once the server is to serve.
+    /// Takes the capture link for the new session, and closes the takeover's connection to the server.
     pub(super) fn take_link(&mut self) -> Option<Link> {
         self.server.leave();
         self.link.take()
     }
 
-    /// Does `action`, which is anything but [`Action::Serve`]. Dropped midway, the action may or may not have
-    /// taken effect, as after a failure.
+    /// Performs `action`, which must not be [`Action::Serve`]. If the future is dropped, the action may or may not have taken effect, as
+    /// after a failure.
     pub(super) async fn perform(&mut self, action: Action) -> Event {
         match action {
             Action::Look => match self.server.look().await {
@@ -131,7 +131,7 @@ impl Performer {
             }
             Action::Wait { pause, refused, .. } => {
                 if refused {
-                    // The address may lead to the right server by the next look.
+                    // The address may lead to the right server by the next inspection.
                     self.server.leave();
                 }
                 self.env.sleep(pause).await;
@@ -141,10 +141,10 @@ impl Performer {
         }
     }
 
-    /// Keeps what a master holds that the journal does not have: it is about to be overwritten.
+    /// Saves the dataset of a master that has writes that the journal lacks, before it is overwritten.
     ///
     /// # Errors
-    /// Why the server must not be demoted yet.
+    /// When the server must not be demoted yet.
     async fn keep_aside(&mut self, run_id: RunId) -> Result<(), String> {
         let look = self.server.look().await.map_err(|e| e.to_string())?;
         if !look.is_master() || look.server.run_id != run_id {
@@ -177,7 +177,7 @@ impl Performer {
         Ok(())
     }
 
-    /// Attaches as the master's replica, and compares the overlap before a byte of it is used.
+    /// Attaches as the master's replica, and compares the overlap before any byte of the stream is used.
     async fn capture(&mut self, attach: Attach) -> Event {
         let from = Offset::new(attach.at.get().saturating_sub(attach.overlap));
         let target = Target {

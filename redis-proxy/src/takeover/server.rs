@@ -1,7 +1,7 @@
-//! The cell's server, as the takeover looks at it and changes it.
+//! Inspects and changes the cell's server for the takeover.
 //!
-//! Promises that what changes a server is said on a connection that has just named the process that is meant
-//! (H9), and that a master is never changed on the word of an older look.
+//! A command that changes the server goes over a connection on which the server has just named the expected process (H9). A master is never
+//! changed on the basis of an older inspection.
 
 use super::fitness::{Settings, not_to_be_folded};
 use super::look::{Look, Promotion};
@@ -14,10 +14,10 @@ use redoubt_types::limits::BACKLOG_BYTES;
 use std::io;
 use std::time::Duration;
 
-/// How long one command may take. Longer than a fork of a large server.
+/// How long one command may take. It is longer than the fork of a large server.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// A server that was asked for something did not do it, for now.
+/// Why a request to the server failed, for now.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
     #[error("the server can't be asked: {0}")]
@@ -28,7 +28,7 @@ pub(crate) enum ServerError {
     Changed(String),
 }
 
-/// A connection to the server, made when it is needed.
+/// A connection to the server, opened when it is needed.
 pub(crate) struct Server {
     env: Env,
     upstream: Upstream,
@@ -48,20 +48,19 @@ impl Server {
         }
     }
 
-    /// Closes the connection: the next look is at whoever listens there then.
+    /// Closes the connection. The next inspection reaches whichever server listens at the address then.
     pub(crate) fn leave(&mut self) {
         self.control = None;
     }
 
-    /// Asks the server what it is. Only this begins a connection: whatever changes something follows a look
-    /// on the same one.
+    /// Inspects the server. Only this function opens a connection, so every change follows an inspection on the same connection.
     pub(crate) async fn look(&mut self) -> Result<Look, ServerError> {
         if self.control.is_some()
             && let Ok(look) = self.look_on_kept().await
         {
             return Ok(look);
         }
-        // None was kept, or its server is gone: that says nothing of who listens there now.
+        // There was no connection, or its server is gone. Another server may listen at the address now.
         self.control = Some(Control::connect(&self.env, &self.upstream, CALL_DEADLINE).await?);
         self.look_on_kept().await
     }
@@ -91,7 +90,7 @@ impl Server {
         })
     }
 
-    /// What the server has that no stream carries, as far as the proxy's user may ask: `name=value` each.
+    /// Returns the settings that the stream does not carry, each as `name=value`. It omits those that the proxy's user may not read.
     pub(crate) async fn settings(&mut self) -> Vec<String> {
         let mut settings = Vec::new();
         for name in ["databases", "maxmemory", "maxmemory-policy"] {
@@ -108,14 +107,14 @@ impl Server {
                 String::from_utf8_lossy(name).into_owned()
             };
             let names: Vec<String> = users.iter().map(|user| name(user)).collect();
-            // Whether two servers' rights are the same, without telling them.
+            // The checksum shows whether two servers have the same permissions, without revealing them.
             let rights = crc32fast::hash(&users.join(&b'\n'));
             settings.push(format!("users={} ({rights:08x})", names.join(",")));
         }
         settings
     }
 
-    /// What a parameter is set to.
+    /// Returns the value of a configuration parameter.
     pub(crate) async fn get(&mut self, name: &str) -> Result<String, ServerError> {
         let answer = self
             .call("CONFIG GET", &[b"CONFIG", b"GET", name.as_bytes()])
@@ -124,9 +123,8 @@ impl Server {
         Ok(value.unwrap_or_default().to_owned())
     }
 
-    /// Sets the replica's backlog: large enough for an expiry burst during a cut (H13), and kept for ever.
-    /// While it is still a replica, since some versions empty the backlog when it is resized. A larger one
-    /// that somebody configured stays.
+    /// Makes the replica's backlog permanent, and large enough for a burst of expiries while the link is cut (H13). A larger configured
+    /// size stays. This happens while the server is still a replica, since some versions empty the backlog when it is resized.
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let look = self.look_again(run_id).await?;
         if look.is_master() {
@@ -135,7 +133,7 @@ impl Server {
         self.keep_backlog().await
     }
 
-    /// As [`Server::prepare`], of whatever role. From 7.0 on no server empties a backlog that it enlarges.
+    /// Like [`Server::prepare`], for a server of any role. From 7.0 on, no server empties a backlog that it enlarges.
     pub(crate) async fn keep_backlog(&mut self) -> Result<(), ServerError> {
         let size: u64 = self.get("repl-backlog-size").await?.parse().unwrap_or(0);
         if size < BACKLOG_BYTES {
@@ -144,20 +142,20 @@ impl Server {
         self.set("repl-backlog-ttl", "0").await
     }
 
-    /// Why no base can be made of this server's data (H24). If the proxy's user may not ask, the first compaction tells.
+    /// Returns why no base can be made of this server's data (H24). If the proxy's user may not ask, the first compaction reveals it.
     pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
         let dump = self.call("FUNCTION DUMP", &[b"FUNCTION", b"DUMP"]).await.ok()?;
         not_to_be_folded(dump.as_bytes().unwrap_or_default())
     }
 
-    /// Has the server write something to its stream that changes no data.
+    /// Makes the server write something to its stream that changes no data.
     pub(crate) async fn stir(&mut self) -> Result<(), ServerError> {
         self.call("PUBLISH", &[b"PUBLISH", b"redoubt", b"adopts"])
             .await
             .map(drop)
     }
 
-    /// Checks once more, right before, and promotes. `Ok(Err(_))` says why nothing was done.
+    /// Checks the server once more, and promotes it. `Ok(Err(_))` says why nothing was done.
     pub(crate) async fn promote(&mut self, want: &Promotion) -> Result<Result<Look, String>, ServerError> {
         let look = self.look().await?;
         if let Err(why) = look.promotable(want) {
@@ -167,8 +165,8 @@ impl Server {
         Ok(Ok(self.look().await?))
     }
 
-    /// A client of the replica would read uncommitted writes from the master, and get replies that no hold has delayed (H27). The
-    /// commands go in one write, so no client can connect between them.
+    /// Closes the replica's direct clients, and promotes it. Such a client would read uncommitted writes from the master, and get replies
+    /// that were not held (H27). The commands go in one write, so no client can connect between them.
     async fn close_clients_and_promote(&mut self) -> Result<(), ServerError> {
         let mut control = self.take_control()?;
         let commands: [&[&[u8]]; 3] = [
@@ -188,7 +186,7 @@ impl Server {
         expect_ok("REPLICAOF NO ONE", &accepted("REPLICAOF NO ONE", promoted)?)
     }
 
-    /// Makes the server a replica of the replay, unless it is that already.
+    /// Makes the server a replica of the replay, unless it already is one.
     pub(crate) async fn demote(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let look = self.look_again(run_id).await?;
         let (host, port) = self.replay.clone();
@@ -197,7 +195,8 @@ impl Server {
         }
         self.ok("REPLICAOF", &[b"REPLICAOF", host.as_bytes(), port.as_bytes()])
             .await?;
-        // It may still be as still as a handover made it, and take no stream then. Who may not say this waits for a second.
+        // A handover may have paused its writes, and it then applies no stream. If the proxy's user may not unpause, the pause ends within
+        // a second.
         let _ = self.call("CLIENT UNPAUSE", &[b"CLIENT", b"UNPAUSE"]).await;
         Ok(())
     }
@@ -225,7 +224,7 @@ impl Server {
         expect_ok(asked, &self.call(asked, args).await?)
     }
 
-    /// One command on the kept connection: the one whose process the last look was about.
+    /// Sends one command on the connection of the last inspection, and so to the same process.
     async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
         let mut control = self.take_control()?;
         let answer = control.call(args, CALL_DEADLINE).await?;
@@ -239,7 +238,7 @@ impl Server {
     }
 }
 
-/// Returns the answer, unless it is an error.
+/// Returns the reply, unless it is an error.
 fn accepted(asked: &'static str, answer: Value) -> Result<Value, ServerError> {
     match answer.as_error() {
         Some(error) => Err(ServerError::Answer {
@@ -260,7 +259,7 @@ fn expect_ok(asked: &'static str, answer: &Value) -> Result<(), ServerError> {
     })
 }
 
-/// What people can do about an answer that would stay the same.
+/// Returns advice for an error that retrying would not fix.
 fn advice(error: &str) -> &'static str {
     match error.split(' ').next() {
         Some("NOAUTH") => {
@@ -271,7 +270,7 @@ fn advice(error: &str) -> &'static str {
     }
 }
 
-/// A module's name and version, from INFO's `name=bf,ver=20802,api=1,…`.
+/// Parses a module's name and version from INFO's `name=bf,ver=20802,api=1,…`.
 fn module(told: &[u8]) -> Option<(String, u64)> {
     let told = std::str::from_utf8(told).ok()?;
     let part = |name: &str| {

@@ -1,8 +1,8 @@
-//! What a proxy leaves to the one that is started after it on the same machine: the epoch that it had.
+//! Records a proxy's epoch in a file, so that its successor on the same machine can release the lease.
 //!
-//! A lease that nobody gave back lapses by itself, for which every cell has to wait. The successor need not: it can lock the file, which the
-//! kernel kept locked for its predecessor's process as long as that lived. So nothing is served under that epoch any more, and the
-//! successor gives it back. What stands in a copy of the file, or was written before this machine was started, proves nothing.
+//! Otherwise every cell has to wait until that lease lapses. The kernel keeps the file locked for as long as the predecessor's process
+//! lives. So a successor that can lock the file knows that nothing is served under that epoch any more. A copy of the file proves nothing,
+//! and neither does a record from before the machine's last boot.
 
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Mode, read_small};
@@ -11,25 +11,25 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = ".redoubt-proxy-lease";
-/// Bytes of it at most.
+/// The largest size of the file.
 const BYTES_MAX: usize = 256;
-/// Another one at each start of the machine.
+/// This file's content changes with each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// An epoch that a process had.
+/// An epoch that a process held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Had {
     pub(super) epoch: Epoch,
     pub(super) holder: HolderId,
-    /// Clients were served under it.
+    /// Whether clients were served under it.
     pub(super) served: bool,
 }
 
-/// The file, locked.
+/// The locked file.
 pub(super) struct Will {
     env: Env,
     path: PathBuf,
-    /// Which file it is, and of which start of the machine.
+    /// Identifies the file and the machine's boot.
     seal: String,
     _lock: Box<dyn DirLock>,
 }
@@ -40,8 +40,8 @@ fn read(env: &Env, path: &Path) -> Option<String> {
 }
 
 impl Will {
-    /// Locks the file in `dir`. Returns what the last process here had, too, if it is certain that it has died. `None` when the file can't be
-    /// locked: another proxy uses it, or this one may not write there.
+    /// Locks the file in `dir`. Also returns the epoch of the previous process, if that has certainly died. Returns `None` when the file
+    /// can't be locked, because another proxy uses it or this one may not write there.
     pub(super) fn open(env: &Env, dir: &Path, journal: &JournalName) -> Option<(Will, Option<Had>)> {
         // Cells of different journals may share the directory.
         let path = match journal.is_default() {
@@ -67,7 +67,7 @@ impl Will {
         Some((will, left))
     }
 
-    /// This process has this epoch now. It need not reach the disk: a machine that dies takes all that served there with it.
+    /// Records this process's epoch. It need not reach the disk, because a machine's crash also ends every process that served there.
     pub(super) fn write(&self, had: Had) {
         let state = if had.served { "served" } else { "granted" };
         let text = format!("{} {} {} {state}\n", self.seal, had.epoch.get(), had.holder.get());
@@ -100,7 +100,7 @@ mod tests {
         assert!(Will::open(&env, dir.path(), &journal).is_none(), "it lives");
         let other = JournalName::parse("orders").unwrap();
         assert_eq!(Will::open(&env, dir.path(), &other).unwrap().1, None);
-        // Nor does a copy say anything, however free it is.
+        // A copy proves nothing, although it is not locked.
         let copy = tempfile::tempdir().unwrap();
         let made = env
             .files()

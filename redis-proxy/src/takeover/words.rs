@@ -1,4 +1,4 @@
-//! The words between the takeover's core and its driver: what is to be done, and how it went.
+//! The actions and events that pass between the takeover's core and its driver.
 
 use super::look::{Look, Past, Promotion};
 use crate::session::EndReason;
@@ -7,20 +7,20 @@ use redoubt_types::{BootTime, Epoch, LineageStep, Offset, ReplId, RunId, WallTim
 use std::fmt;
 use std::time::Duration;
 
-/// What is to be done next.
+/// The next thing for the driver to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Ask the server what it is.
+    /// Inspect the server.
     Look,
-    /// Ask the journal where it stands, confirmed by a quorum.
+    /// Ask the journal for its state, confirmed by a quorum.
     Describe,
     /// Set the server's backlog (H13), on this process and only while it is a replica.
     Prepare(RunId),
-    /// Acquire the next epoch, and from the grant on keep its lease renewed.
+    /// Acquire the next epoch, and renew its lease from the grant on.
     Acquire,
     /// Commit the session record.
     RecordSession(SessionRecord),
-    /// On one connection: look again, and if [`Look::promotable`] still holds, REPLICAOF NO ONE.
+    /// Inspect the server again and, if [`Look::promotable`] still holds, send REPLICAOF NO ONE on the same connection.
     Promote(Promotion),
     /// Attach to the master as its replica.
     Capture(Attach),
@@ -28,17 +28,17 @@ pub enum Action {
     RecordLineage(LineageStep),
     /// Serve clients until the session ends.
     Serve(Box<Serving>),
-    /// If it is this process still, and not the replay's replica, REPLICAOF replay.
+    /// Make the server a replica of the replay, if it is still this process and is not one already.
     Demote(RunId),
-    /// Give the epoch back.
+    /// Release the epoch's lease.
     Release(Epoch),
     /// Do nothing for a while.
     Wait {
         /// How long.
         pause: Duration,
-        /// For people: what is waited for.
+        /// The reason, for people to read.
         why: String,
-        /// Somebody has to do something.
+        /// Whether an administrator must act.
         refused: bool,
     },
 }
@@ -75,28 +75,28 @@ impl fmt::Display for Action {
 /// Where and how capture attaches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attach {
-    /// The process that it must be.
+    /// The process that must answer.
     pub run_id: RunId,
-    /// The replid to ask under: the lineage's last.
+    /// The replid to send in PSYNC: the lineage's last.
     pub under: ReplId,
-    /// The journal's tail, from which capture goes on.
+    /// The journal's tail, from which capture continues.
     pub at: Offset,
-    /// Bytes before the tail to ask for too, and to compare with the journal's.
+    /// How many bytes before the tail are requested too, and compared with the journal's.
     pub overlap: u64,
 }
 
-/// What a session is made of.
+/// The values that a session begins with.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Serving {
-    /// The grant that it rests on.
+    /// The grant of the epoch.
     pub grant: Grant,
     /// The server's process.
     pub run_id: RunId,
-    /// The replid that it writes under.
+    /// The replid that the server writes under.
     pub replid: ReplId,
 }
 
-/// The answer to an action.
+/// The result of an action.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// The program has begun.
@@ -111,17 +111,17 @@ pub enum Event {
     LeaseHeld(Duration, String),
     /// Prepare, RecordSession, RecordLineage, Demote, Release or Wait is done.
     Done,
-    /// [`Action::Promote`] is done; this is what the server is now.
+    /// [`Action::Promote`] is done, and this is the server's new state.
     Promoted(Box<Look>),
     /// The check before REPLICAOF NO ONE failed, and nothing was done.
     NotPromoted(String),
-    /// Capture was answered +CONTINUE under this replid, and the overlap is equal.
+    /// The server replied +CONTINUE under this replid, and the overlap is equal.
     Captured(ReplId),
-    /// Capture was answered anything else than +CONTINUE.
+    /// The server did not reply +CONTINUE.
     CaptureRefused(String),
     /// The overlap differs from the journal's bytes.
     CaptureDiffers(String),
-    /// The action failed in a way that may be better the next time; whether it took effect is not known.
+    /// The action failed, and a retry may succeed. It may or may not have taken effect.
     Failed(String),
     /// The journal refused the action, and would again.
     Refused(String),
@@ -129,16 +129,16 @@ pub enum Event {
     JournalGone(String),
     /// The session ended.
     Ended {
-        /// Why.
+        /// Why it ended.
         reason: EndReason,
         /// How long it had served.
         served: Duration,
     },
-    /// The epoch that is held is not the newest any more.
+    /// A newer epoch than the held one exists.
     Fenced(String),
 }
 
-/// The time, as the state machine is told it.
+/// The current time, as the state machine receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
     /// The boot-time clock.

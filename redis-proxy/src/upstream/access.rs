@@ -1,7 +1,7 @@
-//! Where the server is, and as whom the proxy speaks to it.
+//! Holds the server's address and the proxy's credentials for it.
 //!
-//! Decides how every connection of the proxy's own begins: at which address, and authenticated or not. Promises that a
-//! password is never shown, in an error or a log. Must not know what is asked on a connection.
+//! Each of the proxy's own connections starts from these. A password never appears in an error or a log. This module must not know which
+//! commands a connection carries.
 
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
@@ -13,19 +13,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The user that every connection has which does not authenticate.
+/// The user of every connection that has not logged in.
 pub const DEFAULT_USER: &str = "default";
 
-/// The way to the server; cheap to clone.
+/// The server's address and credentials. Cheap to clone.
 #[derive(Clone)]
 pub struct Upstream {
     address: String,
     login: Option<Login>,
-    /// The network that leads there, if it is another than everything else takes.
+    /// The network for the server, if it differs from the environment's.
     net: Option<Arc<dyn Net>>,
 }
 
-/// Whom the proxy's own connections authenticate as; cheap to clone.
+/// The login of the proxy's own connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Login {
     shared: Arc<Shared>,
@@ -33,44 +33,43 @@ pub struct Login {
 
 struct Shared {
     user: String,
-    /// Where the password is read again once the server has refused it.
+    /// The file from which the password is read again after the server has refused it.
     file: Option<PathBuf>,
     state: Mutex<State>,
 }
 
 struct State {
     password: String,
-    /// When a refusal was last told.
+    /// When a refusal was last logged.
     told_at: Option<BootTime>,
 }
 
 impl Upstream {
-    /// The server at `address` (`host:port` or `unix:PATH`), spoken to as `login`, over `net` if that is another than the
-    /// environment's.
+    /// Describes the server at `address` (`host:port` or `unix:PATH`). Connections log in as `login`, and use `net` if it is given.
     pub fn new(address: String, login: Option<Login>, net: Option<Arc<dyn Net>>) -> Self {
         Upstream { address, login, net }
     }
 
-    /// A new connection. The caller sets the deadline.
+    /// Opens a connection. The caller sets the deadline.
     ///
     /// # Errors
-    /// What the network says.
+    /// When connecting fails.
     pub(crate) async fn connect(&self, env: &Env) -> io::Result<Box<dyn Conn>> {
         let net = self.net.as_ref().unwrap_or_else(|| env.net());
         net.connect(&self.address).await
     }
 
-    /// `host:port` or `unix:PATH`.
+    /// Returns `host:port` or `unix:PATH`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Whom the proxy's connections authenticate as, `None` if they don't.
+    /// Returns the login of the proxy's own connections, or `None` if they don't log in.
     pub fn login(&self) -> Option<&Login> {
         self.login.as_ref()
     }
 
-    /// The user that the proxy's own connections have.
+    /// Returns the user of the proxy's own connections.
     pub fn own_user(&self) -> &str {
         self.login.as_ref().map_or(DEFAULT_USER, Login::user)
     }
@@ -98,16 +97,16 @@ impl fmt::Display for Upstream {
 }
 
 impl Login {
-    /// A user whose password is known.
+    /// Creates a login with a fixed password.
     pub fn new(user: String, password: String) -> Self {
         Self::with(user, password, None)
     }
 
-    /// A user whose password stands in a file, alone but for the end of its line. It is read again whenever the server
-    /// has refused it, so that a password can be changed while the proxy runs: in the file, then at the server.
+    /// Creates a login whose password is the only line of `file`. The file is read again whenever the server refuses the password. So the
+    /// password can be changed while the proxy runs: first in the file, then at the server.
     ///
     /// # Errors
-    /// When there is none in it.
+    /// When the file can't be read or holds no valid password.
     pub fn from_file(env: &Env, user: String, file: &Path) -> io::Result<Self> {
         let password = read_password(env.files().as_ref(), file)?;
         Ok(Self::with(user, password, Some(file.to_owned())))
@@ -127,17 +126,17 @@ impl Login {
         }
     }
 
-    /// Its name.
+    /// Returns the user's name.
     pub fn user(&self) -> &str {
         &self.shared.user
     }
 
-    /// Its password.
+    /// Returns the current password.
     pub(super) fn password(&self) -> String {
         self.lock().password.clone()
     }
 
-    /// The server has answered AUTH with `error`. Tells people, at most every so often, and reads the password again.
+    /// Handles the server's `error` for AUTH. Reads the password again, and logs the refusal at a limited rate.
     pub(super) fn refused(&self, env: &Env, error: &str) -> io::Error {
         let user = &self.shared.user;
         let mut state = self.lock();

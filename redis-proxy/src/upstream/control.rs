@@ -1,4 +1,4 @@
-//! A connection for commands of the proxy's own: one command, one answer, each with a deadline.
+//! A connection for the proxy's own commands. Each call waits for its replies, with a deadline.
 
 use super::OWN;
 use super::access::{Login, Upstream};
@@ -15,33 +15,32 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// Read at once, bytes: an INFO section fits.
+/// The size of one read. An INFO section fits.
 const READ_BYTES: usize = 8 * 1024;
-/// An answer to a command of our own at most, bytes; a whole INFO has about 6 KB, COMMAND 200 KB and more with each module.
+/// The longest reply to one of the proxy's own commands. A whole INFO has about 6 KB. COMMAND has 200 KB, and more with each module.
 const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A connection to a server on which this proxy asks for itself.
+/// A server connection for the proxy's own commands.
 ///
-/// After any failure, and after a call that was dropped before its answer came, the connection is out of
-/// step: every further call fails.
+/// After any failure, or a call that was dropped before its reply came, the connection is out of step. Every further call then fails.
 pub struct Control {
     env: Env,
-    /// Has it be known as the proxy's own. Before the connection, so that it is dropped before that.
+    /// Marks the connection as the proxy's own. This field precedes the connection, so that it is dropped first.
     registered: Option<Registered>,
     conn: Box<dyn Conn>,
     input: BytesMut,
-    /// Who is to be authenticated before the first command.
+    /// The login to send before the first command.
     login: Option<Login>,
-    /// Answers that were asked for and not read.
+    /// The number of replies that are still unread.
     unanswered: usize,
     failed: bool,
 }
 
 impl Control {
-    /// Connects to the server. Where it wants that, the first call authenticates, in the same write.
+    /// Connects to the server. If there is a login, the first call sends it in the same write.
     ///
     /// # Errors
-    /// When that fails, or takes longer than `deadline`.
+    /// When connecting fails, or takes longer than `deadline`.
     pub async fn connect(env: &Env, upstream: &Upstream, deadline: Duration) -> io::Result<Self> {
         let conn = env
             .timeout(deadline, upstream.connect(env))
@@ -53,7 +52,7 @@ impl Control {
         })
     }
 
-    /// A connection on which nothing is under way.
+    /// Wraps an idle connection.
     pub fn over(env: &Env, conn: Box<dyn Conn>) -> Self {
         Control {
             env: env.clone(),
@@ -66,11 +65,11 @@ impl Control {
         }
     }
 
-    /// Sends one command and waits for its answer, an error answer included.
+    /// Sends one command and returns its reply, which may be an error reply.
     ///
     /// # Errors
-    /// When the connection fails, the answer can't be read, or takes longer than `deadline`; `PermissionDenied` when the
-    /// server does not let the proxy in. The connection is of no use any more then.
+    /// When the connection fails, or the reply can't be parsed or takes longer than `deadline`. `PermissionDenied` when the server refuses
+    /// the login. The connection is unusable after any error.
     pub async fn call(&mut self, args: &[&[u8]], deadline: Duration) -> io::Result<Value> {
         let mut answers = self.call_all(&[args], deadline).await?;
         answers
@@ -78,8 +77,8 @@ impl Control {
             .ok_or_else(|| io::Error::other("a command got no answer"))
     }
 
-    /// Sends some commands at once and waits for the answers to all of them. There are fewer, the last an error, when the
-    /// server closed the connection with that: so it turns away whom it does not take.
+    /// Sends several commands at once and returns their replies. A server refuses a connection by sending an error and closing it. There
+    /// are then fewer replies, and the last is that error.
     ///
     /// # Errors
     /// As [`Control::call`].
@@ -98,13 +97,13 @@ impl Control {
         result
     }
 
-    /// Has the server forget who was authenticated: from here on the connection is as a new one is, which authenticates by
-    /// itself if the server wants that. It stays one to the same process.
+    /// Logs the connection out with RESET. It then behaves like a new connection, whose client must log in if the server requires that. It
+    /// still leads to the same process.
     ///
     /// # Errors
-    /// As [`Control::call`], and when the server does not do that.
+    /// As [`Control::call`], and when the server refuses RESET.
     pub async fn reset(&mut self, deadline: Duration) -> io::Result<()> {
-        // RESET takes no word of the proxy's own: what stands before it tells MONITOR whose it is.
+        // RESET can't carry the marker word, so the command before it hides it from MONITOR.
         let commands: &[&[&[u8]]] = &[&[b"INFO", b"reset", OWN], &[b"RESET"]];
         let answers = self.call_all(commands, deadline).await?;
         let answer = answers.last();
@@ -115,8 +114,7 @@ impl Control {
         Err(io::Error::other(format!("RESET was answered with {answer:?}")))
     }
 
-    /// The bare connection, for other bytes than commands and answers, with what was received past the last
-    /// answer.
+    /// Returns the bare connection, and the bytes that were received after the last reply.
     ///
     /// # Errors
     /// When the connection failed or is out of step.
@@ -129,7 +127,7 @@ impl Control {
         Ok((self.conn, self.input))
     }
 
-    /// The same, of a connection that clients are to share: it stays the proxy's own.
+    /// Returns the bare connection for clients to share. It stays registered as the proxy's own.
     ///
     /// # Errors
     /// As [`Control::into_conn`].
@@ -146,13 +144,12 @@ impl Control {
         Ok((Box::new(own), input))
     }
 
-    /// From now on it is known as the proxy's own, until a client gets it or it is closed.
+    /// Marks the connection as the proxy's own, until a client gets it or it is closed.
     pub(super) fn register(&mut self, registered: Registered) {
         self.registered = Some(registered);
     }
 
-    /// Whether the connection is still there, and silent as it should be when nothing was asked. `cx` is woken when that
-    /// changes.
+    /// Whether the connection is still open and has received nothing. `cx` is woken when that changes.
     pub fn poll_is_idle(&mut self, cx: &mut Context<'_>) -> bool {
         pin!(self.conn.read_buf(&mut self.input)).poll(cx).is_pending()
     }
@@ -190,7 +187,7 @@ impl Control {
         Ok(answers)
     }
 
-    /// Sends a command as it is, and returns its answer as it is. Not on a connection that authenticates first.
+    /// Sends an encoded command and returns its encoded reply. Don't use it on a connection that must log in first.
     ///
     /// # Errors
     /// As [`Control::call`].
@@ -241,9 +238,9 @@ impl Control {
     }
 }
 
-/// A connection that is known as the proxy's own as long as it is there.
+/// A connection that stays registered as the proxy's own until it is dropped.
 struct OwnConn {
-    /// Before the connection, so that it is dropped before that.
+    /// This field precedes the connection, so that it is dropped first.
     _registered: Option<Registered>,
     conn: Box<dyn Conn>,
 }

@@ -1,16 +1,16 @@
-//! The fence: one `INFO replication` for each batch of replies, whoever they belong to.
+//! Sends the barrier, one `INFO replication` for each batch of replies, and interprets the server's reply.
 //!
-//! Decides what an answer means for the session. Promises that a batch gets a fence point only from one
-//! well-formed answer that carries role, replid and offset together, asked after the batch was sealed, on a
-//! connection proven by run_id (H9). A busy server is asked again, however long (H11, H25); a lost connection is
-//! made and proven again and the question repeated, which is as good: a later fence covers at least as much. A
-//! server that gives no fence for another reason (it hangs, an ACL, a renamed command) ends the session after a while: its
-//! replies can never be released, and beginning again says why to whoever can mend it.
+//! A batch gets its barrier offset only from one well-formed reply that has the role, replid and offset together. The barrier is sent after
+//! the batch was sealed, on a connection that is proven by run_id (H9).
 //!
-//! The same task lets clients that cache hear of what is to leave ([`Hold::tell_caches`](crate::hold::Hold::tell_caches)).
+//! A busy server is asked again, without a time limit (H11, H25). A lost connection is opened and proven again, and the barrier is
+//! repeated. That is safe, because a later barrier covers at least as much. If barriers fail for another reason, such as a hang, an ACL or
+//! a renamed command, the session ends after a while. Its replies could never be released, and the next takeover reports the cause to the
+//! administrator.
 //!
-//! One fence is outstanding at a time, and the next batch fills meanwhile: the more clients there are, the
-//! more replies share one.
+//! One barrier is in flight at a time, and the next batch fills meanwhile. So more clients mean more replies per barrier.
+//!
+//! The same task runs the rounds of the caching clients ([`Hold::tell_caches`](crate::hold::Hold::tell_caches)).
 
 use super::{Control, OWN, ProveError, busy_is_no_answer, prove};
 use crate::hold::{BatchId, ServerCommands};
@@ -24,28 +24,28 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How many times longer a server may give no fence while it answers on other connections.
+/// How many times longer barriers may go unanswered if the server answers on other connections.
 const SLOW_SERVER_FACTOR: u32 = 4;
 
-/// What is asked.
+/// The barrier's command.
 pub(crate) const FENCE: &[&[u8]] = &[b"INFO", b"replication", OWN];
 
-/// What an answer means for the batch that waits for it.
+/// What a barrier's reply means for the batch that waits for it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// The fence point.
+    /// The barrier offset.
     Point(Offset),
-    /// Not yet, as long as it takes: a script keeps it busy, as it says in these words.
+    /// A script keeps the server busy, and this is its error. The batch waits without a time limit.
     Busy(String),
-    /// Not yet: it is not reached, or does not answer.
+    /// The server is unreachable or does not reply. The batch waits.
     NotYet,
-    /// It answered, and that was no fence: why.
+    /// The reply is not a valid one for a barrier, for this reason.
     Failed(String),
-    /// The server is not the session's any more.
+    /// The server is no longer the session's.
     Changed(String),
 }
 
-/// How long a server may answer with what is no fence.
+/// Limits how long a server may give invalid replies to barriers.
 #[derive(Debug)]
 pub(crate) struct Patience {
     failing_max: Duration,
@@ -60,10 +60,10 @@ impl Patience {
         }
     }
 
-    /// The fence point that an answer gives, `None` for one that is not there yet.
+    /// Returns the barrier offset in `meaning`, or `None` if there is none yet.
     ///
     /// # Errors
-    /// When the session can't go on.
+    /// When the server has changed, or its replies were invalid for too long. The session must then end.
     pub(crate) fn point(&mut self, meaning: Meaning, now: BootTime) -> Result<Option<Offset>, EndReason> {
         let why = match meaning {
             Meaning::Failed(why) => why,
@@ -87,10 +87,10 @@ impl Patience {
     }
 }
 
-/// Asks for fences as long as the session lasts. Ends it when the server's role, replid or process is not the
-/// session's any more, when its offset goes back, or when it gives no fence and is not busy for `failing_max`.
+/// Sends barriers while the session lasts. Ends the session when the server's role, replid or process changes, or its offset goes back. It
+/// also ends it when barriers fail for `failing_max` although the server is not busy.
 pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
-    // Without fences nothing is ever released: the session must not outlive this task, however that ends.
+    // Without barriers no reply is ever released. So the session must end with this task, however the task ends.
     let _end = session.end_with_guard("nobody asks it for fences any more");
     let mut fencer = Fencer {
         session: &session,
@@ -99,7 +99,7 @@ pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
         link: None,
     };
     tokio::select! {
-        // The end first: no fence point is given to a session that is over.
+        // Check for the end first, so that a session that is over gets no barrier offset.
         biased;
         _ = session.wait_end() => {}
         reason = fencer.fence_batches() => session.end(reason),
@@ -115,9 +115,9 @@ struct Fencer<'a> {
 }
 
 impl Fencer<'_> {
-    /// Fences batch after batch; returns why that can't go on.
+    /// Sends a barrier for each batch. Returns why the session must end.
     async fn fence_batches(&mut self) -> EndReason {
-        // Once a script keeps the server busy it would be too late for a connection, and for what is asked on it.
+        // Connect and read the command table now. Once a script keeps the server busy, it is too late for both.
         self.session.hold.ask_for_fence();
         loop {
             let batch = self.session.hold.next_batch().await;
@@ -127,7 +127,7 @@ impl Fencer<'_> {
         }
     }
 
-    /// Gives one sealed batch its fence point, however many attempts that takes.
+    /// Gets the barrier offset of one sealed batch, however many attempts that takes.
     async fn fence(&mut self, batch: BatchId) -> Result<(), EndReason> {
         let mut patience = Patience::new(self.failing_max);
         let mut silent_since = None;
@@ -139,7 +139,7 @@ impl Fencer<'_> {
             let meaning = self.ask().await;
             self.session.asked(&meaning, asked, self.env.now());
             if meaning == Meaning::NotYet {
-                // From the first failure, and not from its question: it may be the proxy that stood still.
+                // Count from the first failure and not from its request, because the proxy itself may have been paused.
                 self.bear_silence(*silent_since.get_or_insert(self.env.now()))?;
             }
             if let Some(offset) = patience.point(meaning, self.env.now())? {
@@ -151,7 +151,7 @@ impl Fencer<'_> {
         }
     }
 
-    /// Fails once the server has been silent for too long. One that answers on other connections may only be slow.
+    /// Fails once the server has been silent for too long. A server that answers on other connections may only be slow.
     fn bear_silence(&self, since: BootTime) -> Result<(), EndReason> {
         let now = self.env.now();
         let here = now.since(self.session.counts_from(since));
@@ -164,7 +164,7 @@ impl Fencer<'_> {
         Ok(())
     }
 
-    /// Asks once, over a new connection if there is none.
+    /// Sends one barrier. Opens a connection first if there is none.
     async fn ask(&mut self) -> Meaning {
         let mut control = match self.link.take() {
             Some(control) => control,
@@ -188,7 +188,7 @@ impl Fencer<'_> {
     }
 }
 
-/// Asks what the server says of its commands, once a session.
+/// Reads the server's command table, once per session.
 async fn know_server(session: &Session, mut control: Control) -> io::Result<Control> {
     if session.server_commands().is_none() {
         let questions: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
@@ -205,25 +205,25 @@ fn not_reached(error: &io::Error) -> Meaning {
     Meaning::NotYet
 }
 
-/// What an answer to `INFO replication` means for the session.
+/// Returns what a reply to `INFO replication` means for the session.
 pub(crate) fn meaning_of(session: &Session, answer: &Value) -> Meaning {
-    // H14: the lease is given back after the session's end, while the horizon still counts it. A thread that has not seen
-    // the end yet must not release what it received since.
+    // H14: the lease is released after the session's end, while the horizon still counts it. A thread that has not seen the end yet must
+    // not release the replies that it has received since.
     if let Some(reason) = session.ended() {
         return Meaning::Changed(reason.to_string());
     }
     match fence_of(answer) {
         FenceAnswer::Master { replid, offset } => {
-            // H9: an offset of another history compares with nothing. Told REPLICAOF and NO ONE from outside,
-            // a server keeps its run_id and counts on in a new history, whose offset need not be lower.
+            // H9: offsets of different histories can't be compared. After an outside REPLICAOF and REPLICAOF NO ONE, a server keeps its
+            // run_id and continues in a new history, whose offset need not be lower.
             if replid != session.replid && !planted::on("h09_fence_ignores_replid") {
                 return Meaning::Changed(format!("its replid is {replid}, not {}", session.replid));
             }
             Meaning::Point(offset)
         }
-        // H11: busy is not gone.
+        // H11: a busy server is not gone.
         FenceAnswer::Busy if planted::on("h11_busy_is_gone") => Meaning::Changed("it is busy".to_owned()),
-        // H25: nor is it an answer. What a script has published is out before its effects are in the stream.
+        // H25: `BUSY` is no barrier offset either. A script's published messages go out before its effects are in the stream.
         FenceAnswer::Busy if planted::on("h25_busy_is_a_fence") => Meaning::Point(session.hold.committed()),
         FenceAnswer::Busy => Meaning::Busy(answer.as_error().unwrap_or("BUSY").to_owned()),
         FenceAnswer::NotMaster if planted::on("h25_any_role_is_a_fence") => {

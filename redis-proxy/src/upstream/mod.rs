@@ -1,9 +1,8 @@
-//! Connections to the server that this proxy stands in front of.
+//! The proxy's connections to its server.
 //!
-//! Decides whether a connection leads to the session's server *process* before anything of a client passes
-//! over it (H9), and asks for the fences. In data-path order: [`Upstream`], where it is and as whom the proxy speaks to it;
-//! [`Control`], a connection for commands of the
-//! proxy's own; [`prove`]; and [`fence`].
+//! This module proves that a connection leads to the session's server *process* before any client's bytes pass over it (H9). It also sends
+//! the barriers. In data-path order, [`Upstream`] holds the address and credentials, [`Control`] carries the proxy's own commands,
+//! [`prove`] checks the process, and [`fence`] sends barriers.
 
 mod access;
 mod control;
@@ -19,6 +18,6 @@ pub(crate) use prove::busy_is_no_answer;
 pub(crate) use prove::unproven;
 pub use prove::{ProveError, Proven, prove, prove_for_client};
 
-/// The last argument of commands that the proxy sends for itself: the server does not mind it, and a client's MONITOR leaves
-/// them out by it.
+/// The last argument of the proxy's own commands. The server ignores it, and the proxy uses it to hide those commands from a client's
+/// MONITOR.
 pub const OWN: &[u8] = b"redoubt";

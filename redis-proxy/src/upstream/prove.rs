@@ -1,9 +1,8 @@
-//! Proof that a connection leads to the session's server process (H9).
+//! Proves that a connection leads to the session's server process (H9).
 //!
-//! A name or an address may lead two connections to two servers, and a server that was killed and restarted
-//! answers at the same port with older data and plausible offsets. So no byte of a client passes over a
-//! connection whose other end has not named the session's `run_id` on that very connection; a connection
-//! can't change its process later.
+//! One name or address may lead two connections to two servers. A server that was killed and restarted answers at the same port, with older
+//! data and plausible offsets. So no client's bytes pass over a connection until the server has named the session's `run_id` on that same
+//! connection. A connection can't change its process later.
 
 use super::{Control, OWN};
 use crate::client::faults::Faults;
@@ -19,12 +18,12 @@ use std::io;
 
 /// A connection to the session's server process.
 pub struct Proven {
-    /// The connection; nothing but the proof has passed over it.
+    /// The connection. Only the proof has passed over it.
     pub control: Control,
 }
 
 impl Proven {
-    /// The bare connection, with what the server sent past the proof.
+    /// Returns the bare connection, and the bytes that the server sent after the proof.
     ///
     /// # Errors
     /// When the connection has failed.
@@ -36,22 +35,22 @@ impl Proven {
 /// Why a connection is not proven.
 #[derive(Debug, thiserror::Error)]
 pub enum ProveError {
-    /// Another process answers: the session has been ended.
+    /// Another process answers. The session has been ended.
     #[error("{0}")]
     Changed(String),
-    /// The server takes no connection: its own error text.
+    /// The server refuses the connection with this error.
     #[error("the server refuses: {0}")]
     Refused(String),
-    /// No connection, or no answer. Worth another try.
+    /// The connection failed, or no reply came. A retry may succeed.
     #[error("the server can't be asked: {0}")]
     Unavailable(#[from] io::Error),
 }
 
-/// Connects to the session's server, as the proxy's user, and has it name its process. Waits while the server is busy with a script
-/// (H11), for as long as the session lasts: the caller sets the deadline, if any.
+/// Connects to the session's server as the proxy's user, and checks its run_id. It waits while a script keeps the server busy (H11). The
+/// caller sets the deadline, if any.
 ///
 /// # Errors
-/// When another process answers, which ends the session; when the server refuses; or when it can't be asked.
+/// When the server refuses or can't be reached, or when another process answers, which ends the session.
 pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
     let mut control = Control::connect(env, &session.upstream, PROVE_DEADLINE).await?;
     loop {
@@ -78,8 +77,7 @@ pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
     }
 }
 
-/// The same for a connection that a client is to have: proven as the proxy's user, and then left as the server leaves a new
-/// one. So what the client may do is between it and the server.
+/// Proves a connection for a client, and then logs the proxy's user out. The server alone then decides what the client may do.
 ///
 /// # Errors
 /// As [`prove`].
@@ -91,11 +89,11 @@ pub async fn prove_for_client(session: &Session, env: &Env) -> Result<Proven, Pr
     Ok(proven)
 }
 
-/// A connection to wherever the session's server should be, as the server leaves a new one. Nothing says to which process it
-/// leads: nothing that reads or writes data may pass over it.
+/// Connects to the session's server address without logging in. The process at the other end is unknown, so no command that reads or writes
+/// data may pass over the connection.
 ///
 /// # Errors
-/// When there is none.
+/// When connecting fails or times out.
 pub(crate) async fn unproven(session: &Session, env: &Env) -> io::Result<Control> {
     let conn = env
         .timeout(PROVE_DEADLINE, session.upstream.connect(env))
@@ -104,10 +102,11 @@ pub(crate) async fn unproven(session: &Session, env: &Env) -> io::Result<Control
     Ok(Control::over(env, conn))
 }
 
-/// What a server says of itself stands for a session: while it is busy with a script, or loads, it has said nothing.
+/// Rejects the replies of a busy or loading server. The server's description is kept for a whole session, so a temporary error must not be
+/// taken for it.
 ///
 /// # Errors
-/// When one of its answers is that it is busy. Worth another try.
+/// When one of the replies is `BUSY` or `LOADING`. A retry may succeed.
 pub(crate) fn busy_is_no_answer(answers: &[Value]) -> io::Result<()> {
     let busy = answers.iter().filter_map(Value::as_error).find(|e| is_for_now(e));
     busy.map_or(Ok(()), |error| Err(io::Error::other(error.to_owned())))

@@ -1,4 +1,4 @@
-//! Scripts that run for too long are ended, where that was asked for: a server that is busy is alive, and nobody else may take over from it.
+//! Kills scripts that run for too long, if --end-scripts-after-ms is set. A busy server is alive, so no other cell may take over from it.
 
 use super::Control;
 use crate::session::Session;
@@ -9,11 +9,11 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause before the next attempt: one that was ended takes a moment to stop.
+/// The pause before the next attempt. A killed script takes a moment to stop.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Ends each script that keeps the session's server busy for longer than `after`, as long as the future is polled. One that has written
-/// can't be ended without losing what it wrote, and is left to a person.
+/// Kills each script that keeps the session's server busy for longer than `after`, as long as the future is polled. A script that has
+/// written can't be killed without losing its writes, so it is left to an administrator.
 pub(crate) async fn end_long_ones(session: Arc<Session>, env: Env, after: Duration) {
     let mut busy = session.hold.busy();
     loop {

@@ -1,7 +1,7 @@
-//! A master that writes nothing by itself for a moment: no key expires, none is evicted.
+//! Pauses a master's writes during a handover, so that no key expires or is evicted.
 //!
-//! So that it has written nothing behind its last captured byte when another cell takes over, and can be fed again from there. Otherwise it
-//! would need a full sync, as it does where it sends its replicas a PING just then.
+//! The master then has written nothing after its last captured byte when another cell takes over, and can be fed from there. Otherwise it
+//! would need a full sync. It still does if it sends its replicas a PING at that moment.
 
 use super::prove::prove;
 use crate::session::Session;
@@ -9,19 +9,19 @@ use redoubt_env::Env;
 use redoubt_types::limits::PROVE_DEADLINE;
 use std::io;
 
-/// How long it is still: until the other cell has the lease and this one has seen that.
+/// The length of the pause. It must last until the other cell has the lease and this cell has seen that.
 const MILLISECONDS: &[u8] = b"1000";
 
-/// Has the session's server be still. What it had written before is on its way to its replicas then.
+/// Pauses the writes of the session's server. On return, the server has sent its earlier writes to its replicas.
 ///
 /// # Errors
-/// When it can't be reached, or refuses.
+/// When the server can't be reached, or refuses.
 pub(crate) async fn be_still(session: &Session, env: &Env) -> io::Result<()> {
     let still = async {
         let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
         let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", MILLISECONDS, b"WRITE"];
         let paused = control.call(paused, PROVE_DEADLINE).await?;
-        // Answered in its next round, before which it sends to replicas.
+        // The server answers this in its next event loop round, and writes to its replicas before that.
         control.call(&[b"PING"], PROVE_DEADLINE).await?;
         match paused.as_error() {
             None => Ok(()),
@@ -33,10 +33,10 @@ pub(crate) async fn be_still(session: &Session, env: &Env) -> io::Result<()> {
         .map_err(io::Error::other)?
 }
 
-/// Ends that before its time.
+/// Ends the pause early.
 ///
 /// # Errors
-/// As [`be_still`].
+/// When the server can't be reached.
 pub(crate) async fn go_on(session: &Session, env: &Env) -> io::Result<()> {
     let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
     control

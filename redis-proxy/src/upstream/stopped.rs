@@ -23,9 +23,9 @@ use tokio::sync::watch;
 
 /// The pause between two checks. Silence counts in checks, so a pause of the proxy itself does not count.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// After this many checks without an answer, the proxy asks the server and watches its CPU time.
+/// After this many checks without a reply, the proxy sends a barrier and watches the server's CPU time.
 const SUSPECT_AFTER: u32 = 4;
-/// After this many, 3.5 s, a server that used no CPU time counts as stopped.
+/// After this many checks (3.5 s), a server that used no CPU time counts as stopped.
 const STOPPED_AFTER: u32 = 14;
 /// The unit of the times in `/proc`: Linux fixes `USER_HZ` at 100.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -111,7 +111,7 @@ impl StopWatch {
     }
 }
 
-/// The server's own account of its process.
+/// The server's own report on its process.
 struct Report {
     pid: u64,
     uptime_s: f64,
@@ -130,10 +130,10 @@ impl Report {
     }
 }
 
-/// The kernel's account of a process.
+/// The kernel's report on a process.
 #[derive(Debug, PartialEq, Eq)]
 struct Process {
-    /// It runs, or waits for a core.
+    /// Whether the process runs, or waits for a core.
     is_runnable: bool,
     cpu_ticks: u64,
     /// Counted from the machine's boot.

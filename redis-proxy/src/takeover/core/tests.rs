@@ -1,4 +1,4 @@
-//! The way to become master as tables: what happens on the left, what is done about it on the right.
+//! Tests the takeover with tables: an event on the left, and the expected action on the right.
 
 mod aside;
 mod hazards;
@@ -23,7 +23,7 @@ fn epoch(n: u64) -> Epoch {
     Epoch::new(n).unwrap()
 }
 
-/// A replica of the replay in process `run`, fed to `offset` under replid `fed`.
+/// Returns a replica of the replay in process `run`, fed to `offset` under replid `fed`.
 fn replica(run: u8, fed: u8, offset: u64) -> Look {
     Look {
         server: ServerInfo {
@@ -60,7 +60,7 @@ fn replica(run: u8, fed: u8, offset: u64) -> Look {
     }
 }
 
-/// A master in process `run` that writes under `replid` and was promoted from `second` at an offset.
+/// Returns a master in process `run` that writes under `replid`. `second` is its previous replid and the offset of its promotion.
 fn master(run: u8, replid: u8, second: Option<(u8, u64)>, offset: u64) -> Look {
     let mut look = replica(run, replid, offset);
     let r = &mut look.replication;
@@ -75,7 +75,7 @@ fn looked(look: Look) -> Event {
     Event::Looked(Box::new(look))
 }
 
-/// Replids and where each began; the n-th is of epoch n.
+/// Returns a lineage of replids with their starting offsets. The n-th step belongs to epoch n.
 fn lineage(steps: &[(u8, u64)]) -> Lineage {
     let steps: Vec<_> = (0u64..)
         .zip(steps)
@@ -88,7 +88,7 @@ fn lineage(steps: &[(u8, u64)]) -> Lineage {
     Lineage::from_steps(&steps).unwrap()
 }
 
-/// The session record of epoch `e` about process `run`.
+/// Returns the session record of epoch `e` for process `run`.
 fn record(e: u64, run: u8, at: u64) -> Option<SessionRecord> {
     Some(SessionRecord {
         epoch: epoch(e),
@@ -136,7 +136,7 @@ fn ended(reason: EndReason) -> Event {
     }
 }
 
-/// An action in a few words.
+/// Describes an action in a few words.
 fn brief(action: &Action) -> String {
     let short = |id: &ReplId| u8::from_str_radix(&id.as_str()[..2], 16).unwrap();
     match action {
@@ -157,7 +157,7 @@ fn brief(action: &Action) -> String {
     }
 }
 
-/// Plays a table at a standing clock; `Done` answers every "wait" and "begin again" between the lines.
+/// Plays a table with a frozen clock. Each "wait" and "begin again" needs a `Done` line after it.
 fn play(core: &mut Takeover, table: Vec<(Event, &str)>) {
     let t = Moment {
         now: BootTime::default(),
@@ -174,7 +174,7 @@ fn core() -> Takeover {
     Takeover::new(REPLAY.to_owned())
 }
 
-/// The lines of a takeover at an empty journal, up to serving epoch 1 under replid 2.
+/// Returns the table of a takeover at an empty journal, up to serving epoch 1 under replid 2.
 fn first_start() -> Vec<(Event, &'static str)> {
     let empty = || past(None, &[(1, 0)], 0);
     vec![
@@ -284,7 +284,7 @@ fn a_proxy_killed_before_the_lineage_record_resumes_by_the_second_replid() {
 
 #[test]
 fn resuming_is_decided_by_the_grants_own_record() {
-    // Another cell took over between the description and the grant: the record names its server.
+    // Another cell took over between the description and the grant, so the record names that cell's server.
     let before = past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
     let after = past(record(2, 60, 500), &[(1, 0), (2, 0), (9, 500)], 700);
     play(
@@ -387,7 +387,7 @@ fn a_foreign_master_is_left_as_it_is() {
             (looked(master(70, 90, None, 12345)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),
-            // A record that names its run_id changes nothing: its history is unknown.
+            // A record with its run_id changes nothing, because its history is unknown.
             (looked(master(50, 90, Some((91, 10)), 12345)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),

@@ -1,4 +1,4 @@
-//! What of a former master is kept before it is fed.
+//! Tests how many of a former master's bytes the journal lacks.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn what_only_a_former_master_holds_is_counted_from_where_its_history_leaves_the_
         ),
         (master(50, 2, Some((1, 100)), 200), 0, "the journal has all of it"),
         (master(50, 1, None, 130), 30, "its successor began at 100"),
-        // Nodes that were lost knew of its promotion to replid 3.
+        // Only the lost nodes knew of its promotion to replid 3.
         (master(50, 3, Some((2, 200)), 230), 30, "promoted at the tail"),
         (
             master(50, 3, Some((2, 300)), 350),

@@ -1,8 +1,8 @@
-//! The hazards that the way to become master is about, and the bugs that each table catches.
+//! Tests the takeover's hazards, and that each table catches its planted bug.
 
 use super::*;
 
-/// The lines up to the first look after the grant of epoch 2 at tail 500.
+/// Returns the table up to where the server is being fed, after the grant of epoch 2 at tail 500.
 fn about_to_be_fed() -> Vec<(Event, &'static str)> {
     vec![
         (Event::Started, "look"),
@@ -33,7 +33,7 @@ fn h16_what_is_not_there_is_not_promoted() {
             vec![(looked(replica(50, 2, 500)), "record session 2 at 500")],
         );
     }
-    // This server is at the tail, but has not heard of the last replid, which began there.
+    // This server is at the tail, but does not have the last replid, which began there.
     play(
         &mut core(),
         vec![
@@ -49,7 +49,7 @@ fn h16_what_is_not_there_is_not_promoted() {
             (looked(replica(50, 2, 500)), "record session 2 at 500"),
         ],
     );
-    // And these are not the server that the path began with.
+    // These are not the server that the takeover began with.
     for (look, action) in [
         (replica(51, 2, 500), "begin again"),
         (replica(50, 2, 501), "release 2"),
@@ -87,7 +87,7 @@ fn h16_an_overlap_that_differs_is_refused_and_the_epoch_given_back() {
             (Event::CaptureDiffers("byte 3".into()), "release 1"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
-            // What it is fed since, by another cell's takeover, makes nothing right.
+            // Later feeding, after another cell's takeover, does not repair it.
             (looked(replica(50, 2, 500)), "refused"),
             (Event::Done, "look"),
             (looked(replica(51, 2, 500)), "acquire"),
@@ -107,7 +107,7 @@ fn h17_a_replica_that_skipped_commands_is_not_promoted() {
             (looked(skipped), "release 2"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
-            // No further epoch is taken for the same process, whatever it says now.
+            // No further epoch is acquired for the same process, whatever it reports now.
             (looked(replica(50, 2, 500)), "refused"),
             (Event::Done, "look"),
             (looked(replica(51, 2, 500)), "acquire"),
@@ -162,7 +162,7 @@ fn h17_an_older_master_of_the_journals_history_is_not_even_fed() {
     play(&mut core, events);
 }
 
-/// What it skipped before this takeover began counts as well: it was a replica since it was started.
+/// Commands that were skipped before this takeover count too, because the server has been a replica since its start.
 #[test]
 fn h17_commands_that_were_skipped_long_ago_count_too() {
     let mut core = core();
@@ -254,7 +254,7 @@ fn h10_a_new_cell_waits_for_the_last_ones_clock() {
         (g.previous_wall, g.previous_lease) = (WallTime::from_ms(wall_ms), Duration::from_secs(3));
         Event::Granted(g)
     };
-    // The table's clock stands at 1,000,000 ms; the last writer's stood 500 ms ahead, and its lease is 3 s.
+    // The table's clock stands at 1,000,000 ms. The last writer's was 500 ms ahead, and its lease is 3 s.
     let mut core = Takeover::new(REPLAY.to_owned());
     let fed = || looked(replica(50, 2, 500));
     play(
@@ -273,7 +273,7 @@ fn h10_a_new_cell_waits_for_the_last_ones_clock() {
             (Event::Captured(id(3)), "record lineage 3 from 500"),
             (Event::Done, "wait"),
             (Event::Done, "serve 2 under 3"),
-            // Its own next epoch waits for nobody.
+            // The same process does not wait again for its next epoch.
             (ended(EndReason::ServerChanged("killed".into())), "begin again"),
             (Event::Done, "look"),
             (fed(), "acquire"),
@@ -324,7 +324,7 @@ fn h10_an_own_epoch_that_came_to_nothing_does_not_hide_whose_clock_was_last() {
             (Event::Done, "serve 3 under 3"),
         ],
     );
-    // What a process left promoted before it had served anybody is no proof that the clock was its own either.
+    // A master that was promoted but never served does not prove that this cell's clock was the last either.
     play(
         &mut Takeover::new(REPLAY.to_owned()),
         vec![
@@ -347,7 +347,7 @@ fn h10_an_own_epoch_that_came_to_nothing_does_not_hide_whose_clock_was_last() {
     );
 }
 
-/// Each rule is seen to be tested: with it taken away, a table says so.
+/// Removes each rule in turn, and checks that a table fails.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_the_planted_bugs_of_the_takeover() {
@@ -381,7 +381,8 @@ fn catches_the_planted_bugs_of_the_takeover() {
     }
 }
 
-/// A server that is being adopted has writes that are nowhere else: it is gone on with, or left as it is, and so is every other one.
+/// A server that is being adopted has writes that exist nowhere else. It is resumed or left unchanged, and every other server is left
+/// unchanged.
 #[test]
 fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_place() {
     let adopted = || past(None, &[(1, 0)], 500);
@@ -419,7 +420,7 @@ fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_pl
                 "wait",
             ),
             (Event::Done, "look"),
-            // Started anew, with the name that it had before as its second.
+            // The server was restarted, and has its old replid as the second one.
             (looked(master(51, 9, Some((1, 530)), 530)), "describe"),
             (described(adopted()), "refused"),
             (Event::Done, "look"),
@@ -429,7 +430,7 @@ fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_pl
             (looked(replica(60, 1, 500)), "release 3"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
-            // More than it could lose to a failover.
+            // The journal lacks more than a failover may lose.
             (looked(master(50, 1, None, 500 + (1 << 26))), "describe"),
             (described(adopted()), "refused"),
             (Event::Done, "look"),

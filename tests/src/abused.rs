@@ -1,17 +1,17 @@
-//! A cluster under load that is given what nobody should give it.
+//! A cluster under load, for tests that send it bad input.
 
 use crate::{DevCluster, Options, Server, Tokens, Watched, connect, wait_equal};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// A cluster under load that is watched, and must not notice what a test does to it.
+/// A cluster under load that must stay unaffected by a test's bad input.
 pub struct Abused {
     /// The cluster.
     pub cluster: DevCluster,
-    /// Its load.
+    /// The clients that produce the load.
     pub tokens: Tokens,
-    /// Bytes that a process of Redoubt's own may take beyond what it took at the beginning.
+    /// How many bytes each Redoubt process may grow after the start.
     pub grown_max: u64,
     watched: Watched,
 }
@@ -22,7 +22,7 @@ impl Abused {
         Self::of(DevCluster::start(Options::default()).await, grown_max).await
     }
 
-    /// Starts the load of a cluster.
+    /// Starts the load on a running cluster.
     pub async fn of(cluster: DevCluster, grown_max: u64) -> Abused {
         let tokens = Tokens::start(cluster.port("proxy-1"), 4, "abused");
         tokens.progress(300, SOON * 3).await;
@@ -35,11 +35,11 @@ impl Abused {
         }
     }
 
-    /// The load went on all the time, nothing is lost, nobody was started again, memory is bounded; and none of
-    /// `keys` is there.
+    /// Asserts that the load was never interrupted, no write was lost, no process restarted, memory stayed bounded, and none of `keys`
+    /// exists.
     ///
     /// # Panics
-    /// When not.
+    /// When one of these checks fails.
     pub async fn unhurt(mut self, keys: &[&str]) {
         self.tokens.progress(300, SOON).await;
         let outcome = self.tokens.stop().await;

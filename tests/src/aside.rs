@@ -1,4 +1,4 @@
-//! The full stream, kept aside from its very first byte: what independent replays are made of.
+//! Keeps a copy of the whole stream from its first byte, so that a test can replay it independently of Redoubt.
 
 use bytes::BytesMut;
 use redoubt_client::{Client, TailEvent};
@@ -11,24 +11,24 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// How long a server may take to be fed.
+/// How long a server may take to apply the stream.
 const FED: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 struct Kept {
     bytes: Vec<u8>,
-    /// Where each group ends, and when it was captured.
+    /// The end offset and capture time of each transaction.
     groups: Vec<(u64, WallTime)>,
 }
 
-/// Follows a journal from its first byte and keeps all of it. Must be begun before anything is trimmed.
+/// A copy of a journal's stream from its first byte. It must start before the journal is trimmed.
 pub struct Aside {
     kept: Arc<Mutex<Kept>>,
     task: JoinHandle<()>,
 }
 
 impl Aside {
-    /// Begins to follow.
+    /// Starts to follow the journal.
     pub fn start(journal: &Client) -> Aside {
         let kept = Arc::new(Mutex::new(Kept::default()));
         let mut tail = journal.tail(Offset::ZERO, true);
@@ -55,22 +55,22 @@ impl Aside {
         Aside { kept, task }
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes copied so far.
     pub fn len(&self) -> u64 {
         self.kept.lock().unwrap().bytes.len() as u64
     }
 
-    /// Whether there is nothing yet.
+    /// Whether the copy is still empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Where each group ends that is kept, and when it was captured.
+    /// Returns the end offset and capture time of each copied transaction.
     pub fn groups(&self) -> Vec<(u64, WallTime)> {
         self.kept.lock().unwrap().groups.clone()
     }
 
-    /// Waits until everything before `offset` is kept.
+    /// Waits until the copy reaches `offset`.
     pub async fn reaches(&self, offset: u64) {
         crate::eventually("the whole stream aside", Duration::from_secs(60), || {
             let len = self.len();
@@ -83,8 +83,8 @@ impl Aside {
         .await;
     }
 
-    /// A new server of `program`, empty at first, that was fed everything before `until` as a stock master would, by nothing of
-    /// Redoubt but the bytes themselves. It is a replica still, whose master is silent.
+    /// Starts an empty server from `program` and feeds it the stream up to `until`, as a stock master would. Only the bytes come from
+    /// Redoubt. The server remains a replica, and its master sends nothing more.
     pub async fn replayed(&self, program: &Path, until: u64) -> Replayed {
         self.reaches(until).await;
         let bytes = self.kept.lock().unwrap().bytes[..until as usize].to_vec();
@@ -93,7 +93,7 @@ impl Aside {
         let master = tokio::spawn(async move {
             loop {
                 let (conn, _) = listener.accept().await.unwrap();
-                // A stock replica connects once; whoever else does is of no interest.
+                // A stock replica connects once. Other connections don't matter.
                 let _ended = feed(conn, &bytes).await;
             }
         });
@@ -125,7 +125,7 @@ impl Drop for Aside {
     }
 }
 
-/// A server that was fed from aside, with its master.
+/// A server that has applied the copied stream, and the task that acts as its master.
 pub struct Replayed {
     /// The server.
     pub server: crate::Server,
@@ -158,7 +158,7 @@ async fn feed(mut conn: TcpStream, bytes: &[u8]) -> std::io::Result<()> {
     conn.write_all(head.as_bytes()).await?;
     conn.write_all(rdb).await?;
     conn.write_all(bytes).await?;
-    // It acknowledges once a second.
+    // The replica sends an acknowledgement once a second.
     while conn.read_buf(&mut input).await? > 0 {
         input.clear();
     }

@@ -1,9 +1,9 @@
-//! Certificates of a test's own.
+//! Issues certificates for a test.
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::path::{Path, PathBuf};
 
-/// An authority, and what it has signed: files.
+/// A certificate authority that writes its certificates to files.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: PathBuf,
@@ -11,7 +11,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new one, whose files are in `dir` under `name`.
+    /// Creates an authority and writes its certificate to `dir`, under `name`.
     pub fn new(dir: &Path, name: &'static str) -> Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -26,12 +26,12 @@ impl Authority {
         }
     }
 
-    /// The file with its own certificate.
+    /// Returns the path of the authority's own certificate.
     pub fn ca(&self) -> String {
         path(&self.dir.join(format!("{}.ca", self.name)))
     }
 
-    /// The files with a certificate for loopback and its key.
+    /// Issues a certificate for loopback. Returns the paths of the certificate and its key.
     pub fn sign(&self, whose: &str) -> (String, String) {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let key = KeyPair::generate().expect("a key");

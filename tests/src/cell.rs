@@ -82,7 +82,7 @@ impl Cell {
 }
 
 impl Drop for Cell {
-    /// Only the next replay would end the scratch server of a killed replay.
+    /// Kills the replay and its scratch servers. Otherwise only the next replay would end them.
     fn drop(&mut self) {
         if !self.replay.has_ended() {
             self.replay.signal(Signal::KILL);

@@ -1,7 +1,7 @@
-//! A program of another language in `tests/clients/`, which uses a client library as its users do.
+//! Runs a Python or Node.js program from `tests/clients/`, which uses a client library as an application would.
 //!
-//! What such programs say: a line per thing that held, and lines at which a test is to do something, which they wait
-//! to be told of on their standard input. Errors go where the test's own do.
+//! Such a program prints one line for each check that passed. It also prints a line when the test must act, and then waits for a line on
+//! its standard input. It shares the test's standard error.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// The libraries, as `make clients` installs them: `REDOUBT_CLIENTS_DIR`, or `clients` beside this test's profile.
+/// Returns the path of `what` among the libraries that `make clients` installs. They are in `REDOUBT_CLIENTS_DIR`, or in `clients` next to
+/// this test's profile directory.
 fn installed(what: &str) -> PathBuf {
     let dir = std::env::var_os("REDOUBT_CLIENTS_DIR").map_or_else(
         || {
@@ -28,7 +29,7 @@ fn installed(what: &str) -> PathBuf {
     path
 }
 
-/// A running client program; killed with its handle.
+/// A running client program. Dropping the handle kills it.
 pub struct ClientProgram {
     name: String,
     child: Child,
@@ -37,12 +38,12 @@ pub struct ClientProgram {
 }
 
 impl ClientProgram {
-    /// Starts `tests/clients/NAME` with these arguments, by Python or Node.js as its name ends.
+    /// Starts `tests/clients/NAME` with `args`. The file extension selects Python or Node.js.
     pub fn start(name: &str, args: &[&str]) -> ClientProgram {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
         let mut command = if name.ends_with(".py") {
             let mut command = Command::new(installed("python/bin/python"));
-            // No compiled file is left in the source tree.
+            // Keeps compiled files out of the source tree.
             command.arg("-B");
             command
         } else {
@@ -68,10 +69,10 @@ impl ClientProgram {
         }
     }
 
-    /// The next line that the program says.
+    /// Returns the program's next line, or `None` at the end of its output.
     ///
     /// # Panics
-    /// When it ends, or says nothing `within` that time.
+    /// When no line arrives `within` the timeout.
     async fn next(&mut self, within: Duration) -> Option<String> {
         let line = tokio::time::timeout(within, self.told.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("{} says nothing for {within:?}", self.name));
@@ -82,10 +83,10 @@ impl ClientProgram {
         line
     }
 
-    /// Waits until the program says `line`; what it said before is returned.
+    /// Waits until the program prints `line`, and returns the lines before it.
     ///
     /// # Panics
-    /// When it ends before that, or says nothing `within` that time.
+    /// When the program exits first, or prints nothing `within` the timeout.
     pub async fn until(&mut self, line: &str, within: Duration) -> Vec<String> {
         let mut before = Vec::new();
         loop {
@@ -100,17 +101,17 @@ impl ClientProgram {
         }
     }
 
-    /// Tells the program a line.
+    /// Writes a line to the program's standard input.
     pub async fn tell(&mut self, line: &str) {
         let text = format!("{line}\n");
         let told = self.tell.write_all(text.as_bytes()).await;
         told.unwrap_or_else(|e| panic!("{} does not listen: {e}", self.name));
     }
 
-    /// Waits for the program's end and returns what it said until then.
+    /// Waits until the program exits, and returns its remaining lines.
     ///
     /// # Panics
-    /// When it fails, or says nothing `within` that time.
+    /// When the program fails, or prints nothing `within` the timeout.
     pub async fn end(mut self, within: Duration) -> Vec<String> {
         let mut said = Vec::new();
         while let Some(line) = self.next(within).await {

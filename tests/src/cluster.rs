@@ -1,4 +1,4 @@
-//! A whole cluster under `redoubt dev up`.
+//! Runs a whole cluster under `redoubt dev up`.
 
 use crate::program::{binary, kill, scratch_servers};
 use redoubt_client::{Client, ClientConfig};
@@ -11,7 +11,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// What `redoubt certs` has put into `dir` for `whose`.
+/// Returns the files that `redoubt certs` wrote to `dir` for `whose`.
 pub fn certificate(dir: &Path, whose: &str) -> ClusterTls {
     let file = |name: &str| Some(dir.join(whose).join(name));
     ClusterTls {
@@ -21,27 +21,26 @@ pub fn certificate(dir: &Path, whose: &str) -> ClusterTls {
     }
 }
 
-/// How a cluster is started.
+/// The settings for starting a cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Journal nodes.
+    /// The number of journal nodes.
     pub journals: usize,
-    /// Replicas.
+    /// The number of replicas.
     pub replicas: usize,
-    /// Cells.
+    /// The number of cells.
     pub cells: usize,
-    /// `1s`, `never`, …
+    /// The delay before the supervisor restarts a process, such as `1s` or `never`.
     pub restart: &'static str,
-    /// Planted bugs and pauses, comma-separated, beside those of the test's own environment (see
-    /// [`crate::assert_catches`]).
+    /// Planted bugs and pauses, separated by commas. They add to those in the test's environment (see [`crate::assert_catches`]).
     pub bugs: &'static str,
-    /// The program of its servers; the `redis-server` on the PATH when nothing is said.
+    /// The server executable. The default is `redis-server` on the PATH.
     pub server: Option<PathBuf>,
-    /// Whether its journal nodes speak TLS.
+    /// Whether the journal nodes use TLS.
     pub tls: bool,
-    /// Further arguments by kind, such as `("proxy", "--lease=1s")`.
+    /// Extra arguments for each kind of component, such as `("proxy", "--lease=1s")`.
     pub args: Vec<(&'static str, String)>,
-    /// More for the environment of all its processes, and of `redoubt`.
+    /// Extra environment variables for all its processes and for `redoubt`.
     pub env: Vec<(&'static str, String)>,
 }
 
@@ -61,7 +60,7 @@ impl Default for Options {
     }
 }
 
-/// One process of the cluster, as cluster.json tells it.
+/// One process of the cluster, as cluster.json describes it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Component {
     /// Its name, such as `journal-1`.
@@ -74,7 +73,7 @@ pub struct Component {
     pub address: String,
     /// Its log file.
     pub log: String,
-    /// Where its metrics are, `host:port`, if it has any.
+    /// The `host:port` of its metrics, if it has any.
     pub metrics: Option<String>,
 }
 
@@ -83,7 +82,7 @@ struct ClusterFile {
     components: Vec<Component>,
 }
 
-/// A running cluster; ends with its handle.
+/// A running cluster. Dropping the handle kills it.
 pub struct DevCluster {
     /// Its directory.
     pub dir: PathBuf,
@@ -109,7 +108,7 @@ impl DevCluster {
         cluster
     }
 
-    /// Starts the supervisor again over the same directory.
+    /// Starts the supervisor in the cluster's directory, and waits until the cluster is healthy.
     pub async fn up(&mut self) {
         assert!(self.supervisor.is_none(), "the supervisor runs");
         let o = &self.options;
@@ -149,9 +148,9 @@ impl DevCluster {
             .stdout(log.try_clone().expect("a log file"))
             .stderr(log)
             .kill_on_drop(false);
-        // A supervisor that was killed leaves its file behind; the next one removes it as it starts.
+        // A killed supervisor leaves cluster.json behind. The next supervisor removes the file when it starts.
         let stale: Vec<u32> = self.components().iter().flatten().filter_map(|c| c.pid).collect();
-        // Ours from here on, so that it ends with this handle also when it never becomes healthy.
+        // Store the child first, so that dropping this handle kills it even if the cluster never becomes healthy.
         self.supervisor = Some(command.spawn().expect("redoubt dev up starts"));
         crate::eventually("a healthy cluster", Duration::from_secs(90), || {
             if let Some(Ok(Some(status))) = self.supervisor.as_mut().map(Child::try_wait) {
@@ -165,12 +164,12 @@ impl DevCluster {
         .await;
     }
 
-    /// What the supervisor printed.
+    /// Returns the supervisor's output.
     pub fn supervisor_log(&self) -> String {
         std::fs::read_to_string(self.dir.with_extension("log")).unwrap_or_default()
     }
 
-    /// What cluster.json says, if it is there.
+    /// Returns the components in cluster.json, if the file exists.
     pub fn components(&self) -> Option<Vec<Component>> {
         let text = std::fs::read_to_string(self.dir.join("cluster.json")).ok()?;
         let file: ClusterFile =
@@ -178,7 +177,7 @@ impl DevCluster {
         Some(file.components)
     }
 
-    /// The component called `name`.
+    /// Returns the component called `name`.
     pub fn component(&self, name: &str) -> Component {
         let all = self.components().expect("cluster.json is there");
         all.into_iter()
@@ -186,7 +185,7 @@ impl DevCluster {
             .unwrap_or_else(|| panic!("there is no {name}"))
     }
 
-    /// All components of a kind.
+    /// Returns all components of a kind.
     pub fn of_kind(&self, kind: &str) -> Vec<Component> {
         self.components()
             .expect("cluster.json is there")
@@ -195,7 +194,7 @@ impl DevCluster {
             .collect()
     }
 
-    /// The port of the component called `name`.
+    /// Returns the port of the component called `name`.
     pub fn port(&self, name: &str) -> u16 {
         let address = self.component(name).address;
         address
@@ -204,17 +203,17 @@ impl DevCluster {
             .expect("host:port")
     }
 
-    /// A component's log.
+    /// Returns a component's log.
     pub fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.component(name).log).unwrap_or_default()
     }
 
-    /// Journal endpoints.
+    /// Returns the addresses of the journal nodes.
     pub fn endpoints(&self) -> Vec<String> {
         self.of_kind("journal").into_iter().map(|c| c.address).collect()
     }
 
-    /// A client of the journal.
+    /// Returns a new client of the journal.
     pub fn journal(&self) -> Client {
         let config = ClientConfig {
             endpoints: self.endpoints(),
@@ -231,12 +230,12 @@ impl DevCluster {
         Client::new(env, config)
     }
 
-    /// What `dev up --tls` made for `whose`: `node`, `cell` or `admin`.
+    /// Returns the certificate that `dev up --tls` made for `whose`: `node`, `cell` or `admin`.
     pub fn certificate(&self, whose: &str) -> ClusterTls {
         certificate(&self.dir.join("tls"), whose)
     }
 
-    /// The name of the journal node that leads.
+    /// Waits for a leader and returns its name.
     pub async fn leader(&self) -> String {
         let client = self.journal();
         crate::eventually("a leader", Duration::from_secs(20), || async {
@@ -268,12 +267,12 @@ impl DevCluster {
         pid
     }
 
-    /// `kill -9`; returns the process id.
+    /// Sends SIGKILL to a component and returns its process id.
     pub fn kill(&self, name: &str) -> u32 {
         self.signal(name, rustix::process::Signal::KILL)
     }
 
-    /// SIGKILL for all of `names`, one right after the other; waits until the supervisor has started them again.
+    /// Kills all of `names` in quick succession, and waits until the supervisor has restarted them.
     pub async fn kill_all(&self, names: &[&str]) {
         let killed: Vec<_> = names.iter().map(|name| (*name, self.kill(name))).collect();
         for (name, pid) in killed {
@@ -281,7 +280,7 @@ impl DevCluster {
         }
     }
 
-    /// Waits until the supervisor has started `name` again as another process than `old`.
+    /// Waits until `name` runs with a process id other than `old`.
     pub async fn restarted(&self, name: &str, old: u32) {
         crate::eventually(&format!("a restart of {name}"), Duration::from_secs(30), || {
             let pid = self.component(name).pid;
@@ -294,15 +293,15 @@ impl DevCluster {
         .await;
     }
 
-    /// Runs `redoubt` with these arguments; returns exit code, output and errors.
+    /// Runs `redoubt` with `args`. Returns the exit code, stdout and stderr.
     pub async fn redoubt(&self, args: &[&str]) -> (i32, String, String) {
         crate::program::redoubt_in(&self.options.env, args).await
     }
 
-    /// Makes a new base of the journal.
+    /// Compacts the journal into a new base.
     ///
     /// # Panics
-    /// When there is none after a minute.
+    /// When the compaction fails or takes more than a minute.
     pub async fn fold(&self) {
         let endpoints = self.endpoints().join(",");
         let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
@@ -310,21 +309,21 @@ impl DevCluster {
         assert_eq!(code, 0, "{out}{err}");
     }
 
-    /// `redoubt dev start` or `stop` of a component.
+    /// Runs `redoubt dev start` or `redoubt dev stop` for a component.
     pub async fn dev(&self, verb: &str, name: &str) {
         let dir = self.dir.to_string_lossy().into_owned();
         let (code, out, err) = self.redoubt(&["dev", verb, name, "--dir", &dir]).await;
         assert_eq!(code, 0, "redoubt dev {verb} {name}: {out}{err}");
     }
 
-    /// Takes a component's disk away and starts it anew.
+    /// Stops a component, deletes its data and starts it again.
     pub async fn wipe(&self, name: &str) {
         self.dev("stop", name).await;
         std::fs::remove_dir_all(self.dir.join(name).join("data")).expect("its data");
         self.dev("start", name).await;
     }
 
-    /// Takes a journal node's disk away, and has the empty node take its place.
+    /// Wipes a journal node, and replaces the old member with the empty node.
     pub async fn wipe_and_replace(&self, name: &str) {
         self.wipe(name).await;
         let address = self.component(name).address;
@@ -339,7 +338,7 @@ impl DevCluster {
         assert_eq!(code, 0, "{out}{err}");
     }
 
-    /// `redoubt rebuild` into an empty server.
+    /// Runs `redoubt rebuild` into an empty server.
     pub async fn rebuild_into(&self, target: &crate::Server) {
         let endpoints = self.endpoints().join(",");
         let args = ["rebuild", "--endpoints", &endpoints, "--into", &target.address()];
@@ -347,7 +346,7 @@ impl DevCluster {
         assert_eq!(code, 0, "redoubt rebuild: {out}{err}");
     }
 
-    /// A new server of the same program that was rebuilt from the journal alone, over a replica link.
+    /// Starts a server from the cluster's executable, and rebuilds it from the journal alone over a replication link.
     pub async fn rebuilt(&self) -> crate::Server {
         let fresh = match &self.options.server {
             Some(program) => crate::Server::start_debuggable(program, &[]).await,
@@ -357,13 +356,13 @@ impl DevCluster {
         fresh
     }
 
-    /// What the clients remember is there, exactly once, in a server that was rebuilt from the journal alone.
+    /// Asserts that a server rebuilt from the journal alone holds every token in `outcome` exactly once.
     pub async fn assert_nothing_lost(&self, outcome: &crate::Outcome) {
         let fresh = self.rebuilt().await;
         outcome.assert_kept_by(&mut fresh.connect().await).await;
     }
 
-    /// Stops everything in order and waits for it.
+    /// Shuts the cluster down cleanly and waits until it has stopped.
     pub async fn down(&mut self) {
         let mut child = self.supervisor.take().expect("the supervisor runs");
         if let Some(pid) = child.id().and_then(|p| rustix::process::Pid::from_raw(p as i32)) {
@@ -382,13 +381,13 @@ impl DevCluster {
         assert!(self.components().is_none(), "cluster.json is left behind");
     }
 
-    /// `kill -9` of the supervisor alone: its components are left running.
+    /// Kills only the supervisor. Its components keep running.
     pub async fn kill_supervisor(&mut self) {
         let mut child = self.supervisor.take().expect("the supervisor runs");
         child.kill().await.expect("the supervisor can be killed");
     }
 
-    /// The processes in the supervisor's own records, `DIR/NAME/pid`.
+    /// Returns the process ids that the supervisor recorded in `DIR/NAME/pid`.
     fn recorded(&self) -> Vec<u32> {
         #[derive(Deserialize)]
         struct Record {
@@ -402,12 +401,12 @@ impl DevCluster {
             .collect()
     }
 
-    /// The process ids of the scratch servers that its replays have started.
+    /// Returns the process ids of the scratch servers that the replays have started.
     pub fn scratch_servers(&self) -> Vec<u32> {
         scratch_servers(&self.dir)
     }
 
-    /// How many full syncs replay answered so far, from its log.
+    /// Counts the full syncs in the log of `replay-1`.
     pub fn full_syncs(&self) -> usize {
         self.log("replay-1").matches("full sync").count()
     }
@@ -433,19 +432,19 @@ impl Drop for DevCluster {
             && let Some(pid) = supervisor.id()
         {
             kill(pid);
-            // Not before it is gone is nothing started any more.
+            // The supervisor can start processes until it has exited.
             let end = std::time::Instant::now() + Duration::from_secs(2);
             while matches!(supervisor.try_wait(), Ok(None)) && std::time::Instant::now() < end {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        // Beside those that cluster.json knows, those that were started before there was one, or since.
+        // The pid files also cover processes that started before cluster.json existed, or after its last update.
         components
             .iter()
             .filter_map(|c| c.pid)
             .chain(self.recorded())
             .for_each(kill);
-        // Only the next replay would end what a killed one has left.
+        // Otherwise only the next replay would end the scratch servers of a killed replay.
         self.scratch_servers().into_iter().for_each(kill);
     }
 }

@@ -1,11 +1,11 @@
-//! What an RDB holds, and how `redoubt` is told a time.
+//! Summarizes datasets, and formats times for `redoubt`.
 
 use crate::Server;
 use redoubt_rdb::{RdbReader, Summary};
 use redoubt_types::WallTime;
 use std::path::Path;
 
-/// What an RDB says.
+/// Returns the summary of an RDB file.
 pub fn summary(rdb: &Path) -> Summary {
     let mut reader = RdbReader::new();
     reader
@@ -14,7 +14,7 @@ pub fn summary(rdb: &Path) -> Summary {
     reader.finish().expect("a whole RDB")
 }
 
-/// What a server holds, keys whose time is over among it.
+/// Returns the summary of a server's dataset, including expired keys.
 pub async fn held(server: &Server) -> Summary {
     let mut conn = server.connect().await;
     redis::cmd("SAVE")
@@ -30,7 +30,7 @@ pub async fn held(server: &Server) -> Summary {
     summary(&Path::new(&dir).join("dump.rdb"))
 }
 
-/// A time as `redoubt` takes it.
+/// Formats a time as an argument for `redoubt`.
 pub fn shown(at: WallTime) -> String {
     let date = std::process::Command::new("date")
         .args(["-u", "+%Y-%m-%dT%H:%M:%S", "-d", &format!("@{}", at.ms() / 1000)])

@@ -1,16 +1,16 @@
-//! Random choices that are a function of a seed.
+//! Makes random choices that depend only on a seed.
 
 /// A splitmix64 sequence.
 #[derive(Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// The sequence of one party of a run.
+    /// Returns the sequence for one participant of a run.
     pub fn new(seed: u64, party: u64) -> Dice {
         Dice(seed ^ party.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    /// Below `n`.
+    /// Returns a number below `n`.
     pub fn roll(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -19,12 +19,12 @@ impl Dice {
         (z ^ (z >> 31)) % n
     }
 
-    /// One of them.
+    /// Returns a random element of `of`.
     pub fn pick<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.roll(of.len() as u64) as usize].clone()
     }
 
-    /// Between two numbers of milliseconds.
+    /// Sleeps for a random time between `ms_min` and `ms_max` milliseconds.
     pub async fn pause(&mut self, ms_min: u64, ms_max: u64) {
         let ms = ms_min + self.roll(ms_max - ms_min);
         tokio::time::sleep(std::time::Duration::from_millis(ms)).await;

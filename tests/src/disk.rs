@@ -1,19 +1,18 @@
-//! What lies on a node's disk, and how it comes to harm.
+//! Finds and corrupts bytes on a node's disk.
 
 use crate::DevCluster;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Where `text` lies on the disk of `node`, of a cluster that has written it in an editlog: the file and the place of its
-/// first byte.
+/// Finds `text` on the disk of `node`, after the cluster has written it to an editlog. Returns the file and the position of the first byte.
 ///
 /// # Panics
-/// When it lies nowhere.
+/// When no file holds `text`.
 pub fn place_of(cluster: &DevCluster, node: &str, text: &[u8]) -> (PathBuf, u64) {
     place_in(&cluster.dir.join(node).join("data"), text)
 }
 
-/// As [`place_of`], in the files under `data`.
+/// Like [`place_of`], but searches the files under `data`.
 ///
 /// # Panics
 /// When no file holds `text`.
@@ -36,10 +35,10 @@ pub fn place_in(data: &Path, text: &[u8]) -> (PathBuf, u64) {
     panic!("{:?} is not in {}", String::from_utf8_lossy(text), data.display());
 }
 
-/// Changes one bit on the disk, or changes it back.
+/// Flips one bit in a file. A second call restores it.
 ///
 /// # Panics
-/// When there is no such byte.
+/// When the file has no byte at `at`.
 pub fn flip(path: &Path, at: u64) {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path);
     let file = file.expect("a file");

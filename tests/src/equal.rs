@@ -1,15 +1,15 @@
-//! Whether two servers hold the same: the digest, and what it does not cover.
+//! Checks that two servers hold the same data.
 //!
-//! `DEBUG DIGEST` is equal although times to live, consumer groups with their pending lists, and functions
-//! differ. So equal is: the digest, and per key its own digest, PEXPIRETIME and `XINFO STREAM … FULL`, and FUNCTION
-//! DUMP, asked after writes stopped, at one offset.
+//! `DEBUG DIGEST` can be equal although expiry times, consumer groups, pending lists or functions differ. So the comparison also covers
+//! `FUNCTION DUMP`, and each key's digest, `PEXPIRETIME` and `XINFO STREAM … FULL`. Writes must have stopped, and both servers must be at
+//! the same offset.
 
 use redis::Value;
 use redis::aio::MultiplexedConnection;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Everything that is compared.
+/// A snapshot of all the data that is compared.
 #[derive(Debug, PartialEq)]
 struct Picture {
     digest: String,
@@ -17,14 +17,14 @@ struct Picture {
     keys: BTreeMap<(i64, Vec<u8>), Key>,
 }
 
-/// What is compared of one key, which [`Picture`] has by database and name.
+/// The compared properties of one key. [`Picture`] indexes keys by database and name.
 #[derive(Debug, PartialEq)]
 struct Key {
     /// The digest of its value.
     value: Value,
     /// `PEXPIRETIME`.
     expires: i64,
-    /// A stream's groups.
+    /// A stream's details, including its consumer groups.
     stream: Value,
 }
 
@@ -79,10 +79,12 @@ async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture
     })
 }
 
-/// XINFO tells when a consumer was last seen, which is the server's own clock and not replicated, how the
-/// stream is laid out in memory, which depends on when it was trimmed, and how many entries a group has read,
-/// which a stock master does not replicate for XREADGROUP (its effect is an XCLAIM; tried on 7.0.15 without
-/// Redoubt), with the lag that it computes from that.
+/// Removes the `XINFO` fields that may differ between a master and its replica:
+///
+/// - When a consumer was last seen. This comes from the server's own clock and is not replicated.
+/// - The stream's memory layout, which depends on when it was trimmed.
+/// - How many entries a group has read, and the lag computed from that. A stock master replicates `XREADGROUP` as `XCLAIM`, without this
+///   count (tested on 7.0.15 without Redoubt).
 fn without_clocks(value: Value) -> Value {
     const OWN: [&str; 7] = [
         "entries-read",
@@ -111,10 +113,10 @@ fn without_clocks(value: Value) -> Value {
     }
 }
 
-/// What differs between two servers, at most ten lines of it.
+/// Returns at most ten differences between two servers.
 ///
 /// # Errors
-/// What the client library says.
+/// When a command fails on either server.
 pub async fn differences(
     a: &mut MultiplexedConnection,
     b: &mut MultiplexedConnection,
@@ -122,11 +124,11 @@ pub async fn differences(
     Ok(apart(&picture(a).await?, &picture(b).await?))
 }
 
-/// What differs between two servers that were given the same commands at not quite the same time, at most ten
-/// lines of it: times may be apart by as much as a request takes.
+/// Returns at most ten differences between two servers that ran the same commands at slightly different times. Timestamps may differ by the
+/// duration of a request.
 ///
 /// # Errors
-/// What the client library says.
+/// When a command fails on either server.
 pub async fn differences_but_in_time(
     a: &mut MultiplexedConnection,
     b: &mut MultiplexedConnection,
@@ -134,10 +136,9 @@ pub async fn differences_but_in_time(
     const APART_MS_MAX: u64 = 120_000;
     let libraries = (libraries(a).await?, libraries(b).await?);
     let (mut a, mut b) = (picture(a).await?, picture(b).await?);
-    // It covers keys whose time is over until they are deleted, which each server does when it comes to it. Those that are there
-    // have their own.
+    // Ignore the overall digest. It covers expired keys, which each server deletes at a different time. Each live key has its own digest.
     b.digest.clone_from(&a.digest);
-    // Several libraries are dumped in the order of a hash table.
+    // The dump lists libraries in hash table order.
     if libraries.0 == libraries.1 {
         b.functions = a.functions.clone();
     }
@@ -154,7 +155,7 @@ pub async fn differences_but_in_time(
     Ok(apart(&a, &b))
 }
 
-/// Names and code of all libraries.
+/// Returns the names and code of all function libraries.
 async fn libraries(conn: &mut MultiplexedConnection) -> redis::RedisResult<Vec<String>> {
     let mut list = redis::cmd("FUNCTION");
     let list: Vec<BTreeMap<String, Value>> = list.arg("LIST").arg("WITHCODE").query_async(conn).await?;
@@ -172,7 +173,7 @@ async fn libraries(conn: &mut MultiplexedConnection) -> redis::RedisResult<Vec<S
     Ok(libraries)
 }
 
-/// Whatever is a time in milliseconds of these years.
+/// Removes every integer that looks like a present-day timestamp in milliseconds.
 fn without_times(value: &mut Value) {
     match value {
         Value::Int(n) if (1_600_000_000_000..3_000_000_000_000).contains(n) => *value = Value::Nil,
@@ -203,10 +204,10 @@ fn apart(a: &Picture, b: &Picture) -> Vec<String> {
     found
 }
 
-/// Waits until the two servers are equal: the stream between them may still be moving.
+/// Waits until the two servers are equal. Replication between them may still be running.
 ///
 /// # Panics
-/// With what still differs after two minutes: it may be hundreds of megabytes.
+/// When they still differ after two minutes. The timeout allows for hundreds of megabytes.
 pub async fn wait_equal(a: &mut MultiplexedConnection, b: &mut MultiplexedConnection) {
     let end = std::time::Instant::now() + Duration::from_secs(120);
     loop {
@@ -219,10 +220,10 @@ pub async fn wait_equal(a: &mut MultiplexedConnection, b: &mut MultiplexedConnec
     }
 }
 
-/// The two servers are equal now.
+/// Asserts that the two servers are equal now.
 ///
 /// # Panics
-/// With what differs.
+/// When they differ.
 pub async fn assert_equal(a: &mut MultiplexedConnection, b: &mut MultiplexedConnection) {
     let found = differences(a, b).await.expect("both servers answer");
     assert!(found.is_empty(), "the servers differ: {found:#?}");

@@ -1,21 +1,20 @@
-//! An address that leads to whatever server a test wants: what a DNS name or a virtual address does.
+//! Simulates a DNS name or a virtual address that a test can point at any server.
 
 use std::sync::{Arc, Mutex};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Listens on loopback and passes each new connection on to the port that is wanted just then. A connection
-/// stays with the server that it was made to.
+/// A loopback listener that forwards each new connection to the current target port. An existing connection stays with its server.
 pub struct Forward {
-    /// Where it listens.
+    /// The listening port.
     pub port: u16,
     to: Arc<Mutex<u16>>,
     task: JoinHandle<()>,
 }
 
 impl Forward {
-    /// An address that leads to the server on port `to`.
+    /// Starts to forward connections to port `to`.
     pub async fn start(to: u16) -> Forward {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("its address").port();
@@ -26,7 +25,7 @@ impl Forward {
                 let to = *wanted.lock().unwrap();
                 tokio::spawn(async move {
                     if let Ok(mut far) = TcpStream::connect(("127.0.0.1", to)).await {
-                        // However that ends, both ends are closed.
+                        // Both connections close, whether the copy succeeds or fails.
                         let _ = copy_bidirectional(&mut near, &mut far).await;
                     }
                 });
@@ -35,7 +34,7 @@ impl Forward {
         Forward { port, to, task }
     }
 
-    /// From now on new connections lead to the server on port `to`.
+    /// Forwards new connections to port `to` from now on.
     pub fn lead_to(&self, to: u16) {
         *self.to.lock().unwrap() = to;
     }

@@ -1,4 +1,4 @@
-//! What the journal serves, looked at byte by byte.
+//! Reads the journal's bytes, and writes to it without a proxy.
 
 use bytes::BytesMut;
 use redoubt_client::{AppendStart, Client, Session, TailEvent, WriterError};
@@ -9,10 +9,10 @@ use std::time::Duration;
 /// How long one operation on the journal may take.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Every byte that the journal serves from its beginning to its confirmed tail.
+/// Returns every byte that the journal serves, from its beginning to its confirmed tail.
 ///
 /// # Panics
-/// When they are not whole groups, or can't be had within two minutes.
+/// When the bytes are not whole transactions, or reading takes more than two minutes.
 pub async fn served(journal: &Client) -> Vec<u8> {
     let mut tail = journal.tail(Offset::ZERO, false);
     let (mut all, mut scanner) = (Vec::new(), StreamScanner::default());
@@ -45,10 +45,10 @@ pub fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|w| w == wanted)
 }
 
-/// Takes the epoch over as another cell does as soon as it can be had, and sets `key` under a replid of its own.
+/// Acquires a new epoch as soon as possible, as another cell would, and sets `key` under a new replid.
 ///
 /// # Panics
-/// When that fails otherwise than by the lease of the writer before.
+/// When a step fails for any reason other than the previous writer's lease.
 pub async fn take_over_and_write(journal: &Client, key: &[u8], value: &[u8]) {
     let holder = HolderId::new(77).expect("not zero");
     let acquired = || journal.acquire(holder, "other cell", Duration::from_secs(2), DEADLINE);

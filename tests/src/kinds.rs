@@ -1,11 +1,11 @@
-//! Writes of every kind of data.
+//! Writes data of every type.
 
 use redis::aio::MultiplexedConnection;
 
-/// Runs commands, words between `|`.
+/// Runs `commands`. A `|` separates the commands, and whitespace separates their arguments.
 ///
 /// # Panics
-/// When one is refused.
+/// When the server refuses a command.
 pub async fn run(conn: &mut MultiplexedConnection, commands: &str) {
     for line in commands.split('|') {
         let mut words = line.split_whitespace();
@@ -20,10 +20,10 @@ pub async fn run(conn: &mut MultiplexedConnection, commands: &str) {
     }
 }
 
-/// A key of each type, another database, one that expires, one that is large, and a function.
+/// Writes a key of each type, a key in another database, an expiring key, a large key and a function.
 ///
 /// # Panics
-/// When something is refused.
+/// When the server refuses a command.
 pub async fn write_all_types(conn: &mut MultiplexedConnection) {
     run(
         conn,

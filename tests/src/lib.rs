@@ -1,8 +1,7 @@
-//! What the promises are tested with: whole clusters of real processes, real servers, clients that remember
-//! what was acknowledged to them, and a comparison that leaves nothing out.
+//! The harness that tests Redoubt's guarantees. It runs clusters of real processes and real servers. Its clients remember which writes were
+//! acknowledged, and it compares datasets completely.
 //!
-//! Everything listens on loopback only, on free ports, and is ended by its process id when its handle is
-//! dropped.
+//! Every process listens only on loopback, on a free port. Dropping a handle kills the process by its id.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -67,10 +66,10 @@ pub use watched::{Watched, memory};
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Asks `check` again and again until it is satisfied.
+/// Calls `check` repeatedly until it succeeds.
 ///
 /// # Panics
-/// When `within` has passed; the message names `what` and the last answer.
+/// When `within` has passed. The message contains `what` and the last error.
 pub async fn eventually<T, E, F>(what: &str, within: Duration, mut check: impl FnMut() -> F) -> T
 where
     E: std::fmt::Display,

@@ -1,35 +1,34 @@
-//! Whether what clients saw of a register can have happened in some order: one in which each operation takes effect at once, at a
-//! moment between its call and its return.
+//! Checks that a register's history is linearizable: each operation must appear to take effect atomically, between its call and its return.
 //!
-//! The algorithm is Wing and Gong's search with Lowe's memory of what was tried (G. Lowe, "Testing for linearizability", 2017), as in
-//! Porcupine. A register at a time: a history is linearizable if that of each object is (Herlihy and Wing).
+//! The algorithm is Wing and Gong's search with Lowe's cache of visited states (G. Lowe, "Testing for linearizability", 2017), as in
+//! Porcupine. It checks one register at a time, because a history is linearizable if each object's history is (Herlihy and Wing).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a client did. Every value is written once; 0 is that there is none.
+/// A client's action. Each value is written only once, and 0 means no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Did {
-    /// It wrote this.
+    /// The client wrote this value.
     Write(u64),
-    /// It read this.
+    /// The client read this value.
     Read(u64),
 }
 
 /// One operation on a register.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
-    /// What was done.
+    /// The action.
     pub did: Did,
     /// When it was called, on a clock that all clients share.
     pub called: u64,
-    /// When it returned. `None` for a write without an answer: it may take effect at any time from its call on, or never.
+    /// When it returned. `None` marks a write without a reply, which may take effect at any time after its call, or never.
     pub returned: Option<u64>,
 }
 
-/// An event of the history, in a list that operations are taken out of and put back into.
+/// A call or a return. Events form a linked list, from which the search removes operations and to which it restores them.
 struct Event {
     operation: usize,
-    /// Where its return is; `None` if it is one.
+    /// The index of the matching return, or `None` if this event is a return.
     returns_at: Option<usize>,
     before: usize,
     after: usize,
@@ -46,7 +45,7 @@ impl List {
             moments.push((operation.called, false, i));
             moments.push((operation.returned.unwrap_or(u64::MAX), true, i));
         }
-        // At the same moment calls go first: then the two overlap.
+        // Calls sort before returns with the same time, so the two operations overlap.
         moments.sort_unstable();
         let mut events = vec![Event {
             operation: 0,
@@ -105,7 +104,7 @@ impl List {
     }
 }
 
-/// What a register holds after an operation, if that is possible when it held `state`.
+/// Returns the register's value after an operation, or `None` if the operation is impossible in `state`.
 fn step(state: u64, did: Did) -> Option<u64> {
     match did {
         Did::Write(value) => Some(value),
@@ -113,8 +112,8 @@ fn step(state: u64, did: Did) -> Option<u64> {
     }
 }
 
-/// Operations that all have returned: a write without an answer took effect before the first read of its value returned, or, if nobody read that,
-/// as well never.
+/// Gives every operation a return time. A write without a reply took effect before the first read of its value returned. If no client read
+/// the value, the write is dropped.
 fn settled(operations: &[Operation]) -> Vec<Operation> {
     let mut seen = BTreeMap::new();
     for operation in operations {
@@ -136,7 +135,7 @@ fn settled(operations: &[Operation]) -> Vec<Operation> {
     operations.iter().filter_map(settle).collect()
 }
 
-/// Whether there is an order of these operations on one register that explains what each saw.
+/// Whether some order of these operations on one register explains every read.
 pub fn is_linearizable(operations: &[Operation]) -> bool {
     let operations = &*settled(operations);
     let mut list = List::of(operations);
@@ -164,7 +163,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
                 None => at = list.0[at].after,
             }
         } else {
-            // It had returned before anything else could happen: what was tried last was wrong.
+            // An operation returned before the search could place it. Undo the last choice.
             let Some((call, before)) = order.pop() else {
                 return false;
             };
@@ -211,7 +210,7 @@ mod tests {
         assert!(!is_linearizable(&stale));
         let lost = [did(Write(1), 0, 1), did(Read(0), 2, 3)];
         assert!(!is_linearizable(&lost));
-        // Seen, and then gone.
+        // A value must not disappear after a client has read it.
         let unanswered = Operation {
             did: Write(1),
             called: 0,

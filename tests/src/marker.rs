@@ -1,8 +1,8 @@
-//! A step of a program that a test holds for as long as it likes: a planted pause.
+//! Controls a planted pause, which holds a program at one step for as long as the test needs.
 
 use std::path::PathBuf;
 
-/// A file whose existence holds every program that has the pause `name=PATH` planted.
+/// A marker file. While it exists, every program with the planted pause `name=PATH` waits at that step.
 pub struct Marker {
     _dir: tempfile::TempDir,
     path: PathBuf,
@@ -10,7 +10,7 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// A pause called `name` that is not held yet.
+    /// Creates a pause called `name` that is not held yet.
     pub fn new(name: &str) -> Marker {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join(name);
@@ -18,30 +18,30 @@ impl Marker {
         Marker {
             _dir: dir,
             path,
-            // A few bytes per test process, for the sake of constant options.
+            // Leaks a few bytes per test process, so that the options can be constants.
             planted: planted.leak(),
         }
     }
 
-    /// What is to be planted: for [`crate::Options::bugs`].
+    /// Returns the value for [`crate::Options::bugs`].
     pub fn planted(&self) -> &'static str {
         self.planted
     }
 
-    /// Whoever comes to the step waits there from now on.
+    /// Makes every program that reaches the step wait there.
     pub fn hold(&self) {
         std::fs::write(&self.path, "").expect("a marker file");
     }
 
-    /// Has the clock of process `pid` lose `lost`, for a `clock_loses`.
+    /// Makes the clock of process `pid` fall behind by `lost`. The marker must be a `clock_loses`.
     pub fn lose(&self, pid: u32, lost: std::time::Duration) {
-        // At once, or the clock might be read in between.
+        // Replace the file atomically, so that the clock never reads a partial file.
         let new = self.path.with_extension("new");
         std::fs::write(&new, format!("{pid} {}", lost.as_millis())).expect("a marker file");
         std::fs::rename(&new, &self.path).expect("its place");
     }
 
-    /// Lets everybody go on.
+    /// Lets all waiting programs continue.
     pub fn let_go(&self) {
         std::fs::remove_file(&self.path).expect("the marker file is there");
     }

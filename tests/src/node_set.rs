@@ -44,37 +44,37 @@ impl NodeSet {
         nodes
     }
 
-    /// A node's name.
+    /// Returns a node's name.
     pub fn name(node: usize) -> String {
         format!("journal-{}", node + 1)
     }
 
-    /// Where a node listens.
+    /// Returns the address on which a node listens.
     pub fn address(&self, node: usize) -> &str {
         &self.addresses[node]
     }
 
-    /// Where a node serves its metrics.
+    /// Returns the address of a node's metrics.
     pub fn metrics_address(&self, node: usize) -> String {
         format!("127.0.0.1:{}", usize::from(self.port_base) + 111 + node)
     }
 
-    /// The value for `--endpoints`.
+    /// Returns the value for `--endpoints`.
     pub fn endpoints(&self) -> String {
         self.addresses.join(",")
     }
 
-    /// The directory that holds the nodes' data directories and logs.
+    /// Returns the directory that holds the nodes' data directories and logs.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A node's data directory.
+    /// Returns a node's data directory.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.dir().join(NodeSet::name(node))
     }
 
-    /// The directory of a running node's copy of a journal.
+    /// Returns the directory of a running node's copy of a journal.
     pub async fn copy_dir(&self, node: usize, journal: &str) -> PathBuf {
         match eventually("a listed journal", SOON, || self.listed(node, journal))
             .await
@@ -85,12 +85,12 @@ impl NodeSet {
         }
     }
 
-    /// A running node's process.
+    /// Returns a running node's process.
     pub fn program(&self, node: usize) -> &Program {
         self.programs[node].as_ref().expect("the node runs")
     }
 
-    /// The process ids of the running nodes.
+    /// Returns the process ids of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.programs.iter().flatten().map(Program::pid).collect()
     }
@@ -135,7 +135,7 @@ impl NodeSet {
         futures_util::future::join_all([0, 1, 2].map(|node| self.take(node).kill())).await;
     }
 
-    /// Stops a node with SIGTERM. It must end in order.
+    /// Stops a node with SIGTERM. The node must exit cleanly.
     pub async fn stop(&mut self, node: usize) {
         let program = self.take(node);
         program.signal(rustix::process::Signal::TERM);
@@ -180,12 +180,12 @@ impl NodeSet {
         assert_eq!(code, 0, "redoubt {args:?}: {out}{err}");
     }
 
-    /// A new client of a journal.
+    /// Returns a new client of a journal.
     pub fn client(&self, journal: &str) -> Client {
         client(&self.addresses, journal)
     }
 
-    /// A new client whose tails read only this node's copy.
+    /// Returns a new client whose tails read only this node's copy.
     pub fn client_at(&self, node: usize, journal: &str) -> Client {
         client(&self.addresses[node..=node], journal)
     }
@@ -218,7 +218,7 @@ impl NodeSet {
         set.expect("the quota is set");
     }
 
-    /// The journals as one node lists them.
+    /// Returns the journals as one node lists them.
     ///
     /// # Errors
     /// When the node does not answer, or refuses.
@@ -234,7 +234,7 @@ impl NodeSet {
             .map_or(Ok(answer.journals), |refusal| Err(refusal.message))
     }
 
-    /// One journal of [`NodeSet::list`].
+    /// Returns one journal of [`NodeSet::list`].
     ///
     /// # Errors
     /// When the node does not list it.
@@ -247,10 +247,10 @@ impl NodeSet {
         found.ok_or_else(|| format!("node {node} does not list {journal}"))
     }
 
-    /// The leading node and the term of each named journal. This asks no quorum, so it wakes no idle journal.
+    /// Returns the leading node and the term of each named journal. This asks no quorum, so it wakes no idle journal.
     ///
     /// # Errors
-    /// Unless the running nodes agree on a running leader for each one.
+    /// When the running nodes do not agree on a running leader for each journal.
     pub async fn leaders(&self) -> Result<BTreeMap<String, (usize, u64)>, String> {
         let running = || (0..3).filter(|node| self.programs[*node].is_some());
         let mut views = Vec::new();
@@ -294,7 +294,7 @@ impl NodeSet {
     /// Checks that the voters of every journal are exactly the three nodes' present copies.
     ///
     /// # Errors
-    /// The first copy that knows other voters.
+    /// When a copy is missing or lists other voters.
     pub async fn all_copies_vote(&self) -> Result<(), String> {
         let mut journals = BTreeMap::<String, Vec<v1::JournalCopy>>::new();
         for node in 0..3 {

@@ -1,4 +1,4 @@
-//! Moments of the past, as `redoubt restore` makes them, against a replay of the stream that was kept aside.
+//! Compares the results of `redoubt restore` with an independent replay of the stream.
 
 use crate::{Aside, DevCluster, Dice, REDIS_SERVER, held, shown, summary};
 use std::path::Path;
@@ -20,8 +20,8 @@ pub async fn restore(cluster: &DevCluster, to: &str, value: &str, file: &Path) -
     cluster.redoubt(&args).await
 }
 
-/// Restores five moments not before `oldest`, named by offset, txid and time, into `dir`: each is what a replay from the first byte has
-/// there.
+/// Restores five random points at or after `oldest` into `dir`, by offset, txid and time. Asserts that each result equals a replay from the
+/// first byte up to that point.
 pub async fn assert_any_moment_is_restored(
     cluster: &DevCluster,
     aside: &Aside,
@@ -38,7 +38,7 @@ pub async fn assert_any_moment_is_restored(
             0 | 3 => ("--to-offset", end.to_string(), end),
             1 => ("--to-txid", (group + 1).to_string(), end),
             _ => {
-                // The last group that was stamped so before a later one.
+                // The restore ends just before the first transaction with a later timestamp.
                 let later = groups.iter().position(|(_, c)| *c > captured);
                 let last = later.unwrap_or(groups.len()) - 1;
                 ("--to-time", shown(captured), groups[last].0)

@@ -1,17 +1,17 @@
-//! One program of Redoubt's, started by a test itself rather than by `redoubt dev up`.
+//! Runs a single Redoubt program without `redoubt dev up`.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// Where a program of Redoubt's is: `REDOUBT_BIN_DIR`, or beside this test's own.
+/// Returns the path of a Redoubt program, in `REDOUBT_BIN_DIR` or near this test's executable.
 pub fn binary(name: &str) -> PathBuf {
     if let Some(dir) = std::env::var_os("REDOUBT_BIN_DIR") {
         return Path::new(&dir).join(name);
     }
     let exe = std::env::current_exe().expect("the test's own path");
-    // A test lies in target/PROFILE/deps, the benchmark beside what it measures.
+    // A test is in target/PROFILE/deps. The benchmark is in the same directory as the programs.
     let beside = exe.with_file_name(name);
     if beside.exists() {
         return beside;
@@ -34,7 +34,7 @@ pub fn on_path(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is not on the PATH: run the tests through `make`"))
 }
 
-/// Plants `bugs` in what `command` starts, beside those of the test's own environment, has it log, and sets a proxy's threads.
+/// Plants `bugs` in `command`, in addition to those in the test's environment. Also sets the log level and a proxy's threads.
 pub(crate) fn plant(command: &mut Command, bugs: &str) {
     let own = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
     let all: Vec<&str> = [own.as_str(), bugs]
@@ -52,7 +52,7 @@ pub(crate) fn plant(command: &mut Command, bugs: &str) {
     }
 }
 
-/// The process ids of the scratch servers that work below `dir`.
+/// Returns the process ids of the scratch servers whose working directory is below `dir`.
 pub(crate) fn scratch_servers(dir: &Path) -> Vec<u32> {
     let Ok(home) = std::fs::canonicalize(dir) else {
         return Vec::new();
@@ -73,12 +73,12 @@ pub(crate) fn kill(pid: u32) {
     }
 }
 
-/// Runs `redoubt` with these arguments; returns exit code, output and errors.
+/// Runs `redoubt` with `args`. Returns the exit code, stdout and stderr.
 pub async fn redoubt(args: &[&str]) -> (i32, String, String) {
     redoubt_in(&[], args).await
 }
 
-/// As [`redoubt`], with more in its environment.
+/// Like [`redoubt`], with extra environment variables.
 pub async fn redoubt_in(env: &[(&'static str, String)], args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(binary("redoubt"));
     command.envs(env.iter().map(|(name, value)| (name, value)));
@@ -89,26 +89,26 @@ pub async fn redoubt_in(env: &[(&'static str, String)], args: &[&str]) -> (i32, 
     (code, text(output.stdout), text(output.stderr))
 }
 
-/// A running program; killed with its handle.
+/// A running program. Dropping the handle kills it.
 pub struct Program {
     child: Child,
     log: PathBuf,
 }
 
 impl Program {
-    /// Starts `name` with `args`; what it says is added to the file `log`.
+    /// Starts `name` with `args`, and appends its output to the file `log`.
     pub fn start(name: &str, args: &[&str], log: &Path) -> Program {
         Program::start_in(&[], name, args, log)
     }
 
-    /// As [`Program::start`], with more in its environment.
+    /// Like [`Program::start`], with extra environment variables.
     pub fn start_in(env: &[(&'static str, String)], name: &str, args: &[&str], log: &Path) -> Program {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(log);
         let file = file.expect("a log file");
         let mut command = Command::new(binary(name));
         plant(&mut command, "");
         command
-            // Where it may leave files, unless it is told.
+            // The default directory for files that the program saves.
             .env("REDOUBT_ASIDE_DIR", log.parent().expect("a log in a directory"))
             .envs(env.iter().map(|(name, value)| (name, value)))
             .args(args)
@@ -125,44 +125,44 @@ impl Program {
         }
     }
 
-    /// Its process id, while it runs.
+    /// Returns the process id. The program must be running.
     pub fn pid(&self) -> u32 {
         self.child.id().expect("the program runs")
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the program.
     pub fn signal(&self, signal: rustix::process::Signal) {
         let pid = rustix::process::Pid::from_raw(self.pid() as i32).expect("a process id");
         rustix::process::kill_process(pid, signal).expect("the program can be signalled");
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the exit.
     pub async fn stop(mut self) -> std::process::ExitStatus {
         self.signal(rustix::process::Signal::TERM);
         self.child.wait().await.expect("the program ends")
     }
 
-    /// `kill -9`, and waits for the end.
+    /// Sends SIGKILL and waits for the exit.
     pub async fn kill(mut self) {
         self.child.kill().await.expect("the program can be killed");
     }
 
-    /// Waits for it to end by itself.
+    /// Waits until the program exits by itself.
     ///
     /// # Panics
-    /// When it has not `within`.
+    /// When it does not exit `within` the timeout.
     pub async fn ends(mut self, within: Duration) -> std::process::ExitStatus {
         let ended = tokio::time::timeout(within, self.child.wait()).await;
         let ended = ended.unwrap_or_else(|_| panic!("the program goes on after {within:?}"));
         ended.expect("the program ends")
     }
 
-    /// Whether it has ended by itself.
+    /// Whether the program has exited.
     pub fn has_ended(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)))
     }
 
-    /// What it and those before it with the same log have said.
+    /// Returns the log, including the output of earlier programs that used the same file.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }

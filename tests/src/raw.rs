@@ -1,4 +1,4 @@
-//! A bare connection, for tests that must know whether a single byte came.
+//! A raw connection, for tests that must notice every single byte.
 
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,7 +19,7 @@ impl Raw {
         Raw { stream }
     }
 
-    /// Connects with a socket that takes next to nothing for a reader that does not read.
+    /// Connects with a tiny receive buffer, which fills quickly if the test does not read.
     pub async fn connect_small(port: u16) -> Raw {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket
@@ -31,7 +31,7 @@ impl Raw {
         }
     }
 
-    /// Sends one command; false when the connection is closed already.
+    /// Sends one command. Returns false if the connection is closed.
     pub async fn send(&mut self, args: &[&[u8]]) -> bool {
         let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
         for arg in args {
@@ -42,22 +42,22 @@ impl Raw {
         self.stream.write_all(&bytes).await.is_ok()
     }
 
-    /// Sends bytes as they are; false when the connection is closed, or takes no more within 10 s.
+    /// Sends raw bytes. Returns false if the connection is closed, or sending takes more than 10 s.
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> bool {
         let sent = tokio::time::timeout(Duration::from_secs(10), self.stream.write_all(bytes)).await;
         sent.is_ok_and(|sent| sent.is_ok())
     }
 
-    /// Sends nothing more.
+    /// Closes the sending side.
     pub async fn finish(&mut self) {
         // The other end may have closed already.
         let _ = self.stream.shutdown().await;
     }
 
-    /// All that comes until the other end closes.
+    /// Returns all bytes that arrive until the peer closes the connection.
     ///
     /// # Panics
-    /// When it has not closed `within`.
+    /// When the peer does not close it `within` the timeout.
     pub async fn rest(&mut self, within: Duration, what: &str) -> Vec<u8> {
         let (mut came, end) = (Vec::new(), tokio::time::Instant::now() + within);
         loop {
@@ -75,7 +75,7 @@ impl Raw {
         }
     }
 
-    /// What comes within `wait`: bytes, the end of the connection (empty), or nothing (`None`).
+    /// Reads once. Returns an empty vector if the connection has closed, and `None` if nothing arrives within `wait`.
     pub async fn read(&mut self, wait: Duration) -> Option<Vec<u8>> {
         let mut buf = vec![0; 64 * 1024];
         match tokio::time::timeout(wait, self.stream.read(&mut buf)).await {
@@ -88,20 +88,20 @@ impl Raw {
         }
     }
 
-    /// Nothing comes for this long, neither a byte nor the end.
+    /// Asserts that the connection stays open and silent for `wait`.
     ///
     /// # Panics
-    /// With what came.
+    /// When a byte arrives or the connection closes.
     pub async fn stays_silent(&mut self, wait: Duration, what: &str) {
         if let Some(bytes) = self.read(wait).await {
             panic!("{what}: came {:?}", String::from_utf8_lossy(&bytes));
         }
     }
 
-    /// What comes next begins with `wanted`; the rest of what came with it is dropped.
+    /// Asserts that the next bytes begin with `wanted`. Drops any further bytes that arrived with them.
     ///
     /// # Panics
-    /// When it does not, or nothing came `within`.
+    /// When the bytes differ, or nothing arrives `within` the timeout.
     pub async fn begins(&mut self, wanted: &str, within: Duration) {
         let mut came = Vec::new();
         while came.len() < wanted.len() {
@@ -114,10 +114,10 @@ impl Raw {
         assert!(came.starts_with(wanted), "wanted {wanted:?}, got {came:?}");
     }
 
-    /// The next bytes are exactly `wanted`.
+    /// Asserts that the next bytes are exactly `wanted`.
     ///
     /// # Panics
-    /// When they are not, or nothing came `within`.
+    /// When the bytes differ, or nothing arrives `within` the timeout.
     pub async fn expect(&mut self, wanted: &str, within: Duration) {
         let mut came = Vec::new();
         while came.len() < wanted.len() {
@@ -132,10 +132,10 @@ impl Raw {
         assert_eq!(String::from_utf8_lossy(&came), wanted);
     }
 
-    /// The connection is closed `within`, without a single byte before that.
+    /// Asserts that the peer closes the connection `within` the timeout, without sending a byte.
     ///
     /// # Panics
-    /// When a byte came, or the connection stays open.
+    /// When a byte arrives or the connection stays open.
     pub async fn closes_without_a_byte(&mut self, within: Duration, what: &str) {
         match self.read(within).await {
             Some(bytes) if bytes.is_empty() => {}

@@ -1,16 +1,16 @@
-//! What monitoring sees.
+//! Reads a program's metrics, as a monitoring system would.
 
 use std::collections::BTreeMap;
 
-/// The samples of one scrape, by name and labels as they stand there: `redoubt_journal_role{role="leader"}`.
+/// The samples of one scrape. Each key is the name and labels as printed: `redoubt_journal_role{role="leader"}`.
 #[derive(Clone, Debug, Default)]
 pub struct Scrape(BTreeMap<String, f64>);
 
 impl Scrape {
-    /// Reads what `curl` gets of `address`.
+    /// Fetches the metrics at `address` with `curl`.
     ///
     /// # Errors
-    /// When nobody answers there, or in another way than 200 and in lines of the text format.
+    /// When the request fails, or the response is not in the Prometheus text format.
     pub async fn of(address: &str) -> Result<Scrape, String> {
         let mut curl = tokio::process::Command::new("curl");
         curl.args([
@@ -40,15 +40,15 @@ impl Scrape {
         Ok(Scrape(samples))
     }
 
-    /// A sample, if it is there.
+    /// Returns a sample, if it exists.
     pub fn get(&self, name: &str) -> Option<f64> {
         self.0.get(name).copied()
     }
 
-    /// A sample that has to be there.
+    /// Returns a sample that must exist.
     ///
     /// # Panics
-    /// When it is not.
+    /// When the sample is missing.
     pub fn value(&self, name: &str) -> f64 {
         self.get(name)
             .unwrap_or_else(|| panic!("there is no {name} in {self:#?}"))

@@ -1,4 +1,4 @@
-//! A stock redis-server of a test's own, and connections.
+//! Starts stock servers for a test, and connects to them.
 
 use redis::aio::MultiplexedConnection;
 use std::path::Path;
@@ -9,7 +9,7 @@ use tokio::process::{Child, Command};
 /// The default server, which is found on the PATH.
 pub const REDIS_SERVER: &str = "redis-server";
 
-/// A redis-server that ends with its handle.
+/// A running redis-server. Dropping the handle kills it.
 pub struct Server {
     /// Its port on loopback.
     pub port: u16,
@@ -18,23 +18,23 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts an empty server with further arguments.
+    /// Starts an empty server with extra arguments.
     pub async fn start(args: &[&str]) -> Server {
         Self::start_debuggable(Path::new("redis-server"), args).await
     }
 
-    /// Starts an empty server that is `program`, of a version that has DEBUG DIGEST only when it is allowed to.
+    /// Starts an empty server from `program` and enables `DEBUG`. The version must support `--enable-debug-command`.
     pub async fn start_debuggable(program: &Path, args: &[&str]) -> Server {
         let args = [&["--enable-debug-command", "local"], args].concat();
         Self::start_program(program, &args).await
     }
 
-    /// Starts an empty server that is `program`, of any version, with further arguments.
+    /// Starts an empty server of any version from `program`, with extra arguments.
     pub async fn start_program(program: &Path, args: &[&str]) -> Server {
         Self::start_with_password(program, args, "").await
     }
 
-    /// The same of one whose default user's password is to be `password`.
+    /// Starts an empty server from `program`, and gives its default user `password`.
     pub async fn start_with_password(program: &Path, args: &[&str], password: &str) -> Server {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let port = redoubt_env::ports::free_port();
@@ -64,54 +64,54 @@ impl Server {
         server
     }
 
-    /// `host:port`.
+    /// Returns `host:port`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Its process id.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id().expect("the server runs")
     }
 
-    /// A connection to it.
+    /// Connects to the server.
     pub async fn connect(&self) -> MultiplexedConnection {
         connect(self.port).await
     }
 }
 
-/// A connection to a port on loopback.
+/// Connects to a port on loopback.
 ///
 /// # Panics
-/// When there is none to be had.
+/// When the connection fails.
 pub async fn connect(port: u16) -> MultiplexedConnection {
     try_connect(port)
         .await
         .unwrap_or_else(|e| panic!("can't connect to port {port}: {e}"))
 }
 
-/// Sets a parameter of a server.
+/// Sets a server parameter with `CONFIG SET`.
 ///
 /// # Panics
-/// When it is refused.
+/// When the server refuses.
 pub async fn config_set(server: &mut MultiplexedConnection, name: &str, value: &str) {
     let mut set = redis::cmd("CONFIG");
     let told = set.arg(&["SET", name, value]).exec_async(server).await;
     told.unwrap_or_else(|e| panic!("CONFIG SET {name} {value}: {e}"));
 }
 
-/// A connection to a port on loopback. Its answers may take as long as the longest deadline of a proxy.
+/// Connects to a port on loopback. The reply timeout covers a proxy's longest deadline.
 ///
 /// # Errors
-/// What the client library says.
+/// When the connection fails.
 pub async fn try_connect(port: u16) -> redis::RedisResult<MultiplexedConnection> {
     try_connect_as(port, "", "").await
 }
 
-/// The same as a user of the server; one without a name is the default user, and without a password nobody.
+/// Connects to a port on loopback as `user`. An empty name means the default user. An empty password skips authentication.
 ///
 /// # Errors
-/// What the client library says.
+/// When the connection or the authentication fails.
 pub async fn try_connect_as(
     port: u16,
     user: &str,
@@ -128,7 +128,7 @@ pub async fn try_connect_as(
     client.get_multiplexed_async_connection_with_config(&config).await
 }
 
-/// A field of an INFO section.
+/// Returns a field of an `INFO` section.
 ///
 /// # Panics
 /// When the server does not answer or has no such field.

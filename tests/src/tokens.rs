@@ -15,30 +15,29 @@ const FULL_SPEED_LASTS: Duration = Duration::from_millis(400);
 /// The time between two commands of a paced client.
 const TICK: Duration = Duration::from_millis(40);
 
-/// What the clients of a run remember.
+/// The results that the clients of a run recorded.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Tokens that were acknowledged, by list.
     pub acked: BTreeMap<String, Vec<u64>>,
     /// Tokens that some reader saw, by list.
     pub seen: BTreeMap<String, BTreeSet<u64>>,
-    /// Connections that were closed or refused while a request was under way.
+    /// The number of connections that were closed or refused during a request.
     pub broken: u64,
-    /// The longest time between two acknowledgements anywhere.
+    /// The longest time between two consecutive acknowledgements, across all clients.
     pub outage: Duration,
 }
 
 impl Outcome {
-    /// How many tokens were acknowledged.
+    /// Returns the number of acknowledged tokens.
     pub fn acked_count(&self) -> usize {
         self.acked.values().map(Vec::len).sum()
     }
 
-    /// Looks into a server: every acknowledged token must be there exactly once and in its client's order,
-    /// and so must every token that a reader saw.
+    /// Asserts that a server holds every token that was acknowledged or read, exactly once and in its client's order.
     ///
     /// # Panics
-    /// With the tokens that are missing or there twice.
+    /// When a token is missing, duplicated or out of order.
     pub async fn assert_kept_by(&self, conn: &mut MultiplexedConnection) {
         let lists: BTreeSet<&String> = self.acked.keys().chain(self.seen.keys()).collect();
         for list in lists {
@@ -76,7 +75,7 @@ impl Outcome {
     }
 }
 
-/// A run of clients.
+/// A set of running clients.
 pub struct Tokens {
     shared: Arc<Shared>,
     tasks: Vec<JoinHandle<()>>,
@@ -134,7 +133,7 @@ impl Tokens {
         *until = (*until).max(Instant::now() + time);
     }
 
-    /// Tokens acknowledged so far.
+    /// Returns the number of tokens acknowledged so far.
     pub fn acked(&self) -> u64 {
         self.shared.acked.load(Ordering::SeqCst)
     }
@@ -145,7 +144,7 @@ impl Tokens {
         move || shared.acked.load(Ordering::SeqCst)
     }
 
-    /// Connections broken so far.
+    /// Returns the number of connections broken so far.
     pub fn broken(&self) -> u64 {
         self.shared.broken.load(Ordering::SeqCst)
     }
@@ -165,7 +164,7 @@ impl Tokens {
         .await;
     }
 
-    /// Lets every client finish what it is at, and tells what they remember.
+    /// Lets every client finish its current command, and returns the recorded results.
     pub async fn stop(mut self) -> Outcome {
         self.shared.stop.store(true, Ordering::SeqCst);
         for task in std::mem::take(&mut self.tasks) {
@@ -195,7 +194,7 @@ async fn write(shared: Arc<Shared>, list: String) {
     while let Some(mut conn) = connection(&shared).await {
         while !shared.stop.load(Ordering::SeqCst) {
             shared.pace().await;
-            // Each token is tried once: one whose answer never came may be there or not.
+            // Each token is sent only once. A token without a reply may or may not be stored.
             token += 1;
             let pushed: redis::RedisResult<u64> = redis::cmd("RPUSH")
                 .arg(&list)

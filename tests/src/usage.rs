@@ -1,11 +1,11 @@
-//! What processes hold of the machine, read from /proc.
+//! Reads the resource usage of processes from /proc.
 
-/// The sum over some processes.
+/// The total usage of several processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     /// Proportional set size: a page that several processes share counts once in the sum.
     pub memory_bytes: u64,
-    /// Threads.
+    /// The number of threads.
     pub threads: usize,
     /// File descriptors, including sockets.
     pub open_files: usize,

@@ -1,20 +1,20 @@
-//! Stock servers of several versions, and a module.
+//! Finds the stock servers and the module that `make versions` fetches.
 
 use std::path::{Path, PathBuf};
 
-/// The program of the server `name`, such as `redis-7.2.4` or `valkey-9.1.2`, as `make versions` fetched it.
+/// Returns the executable of the server `name`, such as `redis-7.2.4` or `valkey-9.1.2`.
 ///
 /// # Panics
-/// When it is not there.
+/// When `make versions` has not fetched it.
 pub fn stock(name: &str) -> PathBuf {
     let (kind, _) = name.split_once('-').expect("NAME-VERSION");
     fetched(&Path::new(name).join(format!("{kind}-server")))
 }
 
-/// The module RedisBloom, which Redis 7.0 and later load, as `make versions` fetched it.
+/// Returns the path of the RedisBloom module, which Redis 7.0 and later can load.
 ///
 /// # Panics
-/// When it is not there.
+/// When `make versions` has not fetched it.
 pub fn bloom() -> PathBuf {
     fetched(Path::new("modules/redisbloom.so"))
 }
@@ -22,7 +22,7 @@ pub fn bloom() -> PathBuf {
 fn fetched(path: &Path) -> PathBuf {
     let exe = std::env::current_exe().expect("the test's own path");
     let below = Path::new("servers").join(path);
-    // A test lies in TARGET/PROFILE/deps, what was fetched in TARGET/servers.
+    // A test is in TARGET/PROFILE/deps, and the fetched files are in TARGET/servers.
     let found = exe.ancestors().map(|dir| dir.join(&below)).find(|p| p.is_file());
     found.unwrap_or_else(|| panic!("{} is not there: `make versions` fetches it", path.display()))
 }

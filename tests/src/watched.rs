@@ -1,16 +1,16 @@
-//! A cluster that is to be hurt and must not notice: who runs, and how much memory they take.
+//! Checks that a cluster's processes neither restart nor grow too much while a test attacks them.
 
 use crate::cluster::{Component, DevCluster};
 
-/// The components as they were when this began. From then on the kernel keeps their greatest memory anew.
+/// The components and their memory at the start of the watch. The kernel measures their peak memory from that moment.
 pub struct Watched {
     before: Vec<(Component, u64)>,
 }
 
-/// A line of /proc/PID/status, in bytes.
+/// Returns a field of /proc/PID/status, in bytes.
 ///
 /// # Panics
-/// When there is none.
+/// When the field is missing.
 pub fn memory(pid: u32, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
     let line = status
@@ -21,7 +21,7 @@ pub fn memory(pid: u32, field: &str) -> u64 {
 }
 
 impl Watched {
-    /// Begins to watch.
+    /// Starts to watch `cluster`.
     ///
     /// # Panics
     /// When a component is dead.
@@ -29,7 +29,7 @@ impl Watched {
         let components = cluster.components().expect("cluster.json is there");
         let before = components.into_iter().map(|c| {
             let pid = c.pid.unwrap_or_else(|| panic!("{} is dead", c.name));
-            // 5 sets the greatest resident size back to the present one.
+            // Writing 5 resets the peak resident size to the current size.
             std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("our own processes can be told");
             (c, memory(pid, "VmRSS"))
         });
@@ -38,11 +38,10 @@ impl Watched {
         }
     }
 
-    /// One component is the process that it was, and never took more than `grown_max` bytes beyond what it took at the
-    /// beginning. Returns what it took, for people.
+    /// Asserts that the component `name` has not restarted, and never grew by more than `grown_max` bytes. Returns its growth as text.
     ///
     /// # Panics
-    /// When not.
+    /// When it restarted or grew too much.
     pub fn assert_bounded(&self, cluster: &DevCluster, name: &str, grown_max: u64) -> String {
         let (c, rss) = self
             .before
@@ -58,11 +57,11 @@ impl Watched {
         format!("{name} {} KiB", grown >> 10)
     }
 
-    /// Every component is the process that it was, and those of Redoubt's own never took more than `grown_max` bytes
-    /// beyond what they took at the beginning. Returns what each took, for people.
+    /// Asserts that no component has restarted, and that no Redoubt process ever grew by more than `grown_max` bytes. Returns their growth
+    /// as text.
     ///
     /// # Panics
-    /// When not.
+    /// When a component restarted or grew too much.
     pub fn assert_unhurt(&self, cluster: &DevCluster, grown_max: u64) -> String {
         let own = |c: &Component| !matches!(c.kind.as_str(), "master" | "replica");
         let mut told = Vec::new();

@@ -1,4 +1,4 @@
-//! A running Redis becomes the one that a new journal is of, while it serves; and the way back to a plain Redis.
+//! A new journal adopts a running Redis server that keeps serving. The data can later be exported to a plain Redis again.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_client::{Client, ClientConfig};
@@ -14,16 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Reading the server's dataset, and giving it to three nodes.
+/// The time allowed to read the server's dataset and upload it to three nodes.
 const ADOPTED: Duration = Duration::from_secs(300);
 const ADOPTING: &str = "redoubt_journal_adopting";
 
-/// A new journal of three nodes, a replay, and room for a proxy; nobody has written to it.
+/// An empty journal of three nodes, with a replay. A test adds the proxy.
 struct Journal {
     dir: tempfile::TempDir,
     endpoints: String,
     replay: String,
-    /// Where a node tells monitoring how it is.
+    /// The metrics address of the first node.
     metrics: String,
     _programs: Vec<Program>,
 }
@@ -79,7 +79,7 @@ impl Journal {
         Client::new(Env::real(), config)
     }
 
-    /// A proxy in front of `server`, and the port that clients connect to.
+    /// Starts a proxy in front of `server`. Returns the proxy and its client port.
     fn proxy(&self, server: &Server, name: &str) -> (Program, u16) {
         let (listen, upstream) = (free_address(), server.address());
         let args = ["--name", name, "--listen", &listen, "--upstream", &upstream];
@@ -93,7 +93,7 @@ impl Journal {
         (Program::start("redoubt-proxy", &args, &log), port)
     }
 
-    /// `redoubt adopt`.
+    /// Starts `redoubt adopt`.
     fn adopt(&self, server: &Server) -> Program {
         let (address, dir) = (server.address(), self.dir.path().to_string_lossy().into_owned());
         let args = ["adopt", "--endpoints", &self.endpoints, &address, "--dir", &dir];
@@ -104,7 +104,7 @@ impl Journal {
         redoubt(&["status", "--endpoints", &self.endpoints]).await.1
     }
 
-    /// The dataset as a plain server would load it, to be compared with what `server` holds.
+    /// Asserts that `redoubt export` produces the dataset that `server` holds.
     async fn assert_exports(&self, server: &Server, name: &str) {
         let file = self.dir.path().join(name);
         let path = file.to_string_lossy().into_owned();
@@ -135,7 +135,7 @@ async fn serves(port: u16) -> MultiplexedConnection {
     .await
 }
 
-/// How many keys the server has before it is adopted, of all types in turn.
+/// Returns the number of keys that the server holds before the adoption. The keys cycle through all types.
 fn keys() -> usize {
     let keys = std::env::var("ADOPT_KEYS").ok();
     keys.map_or(20_000, |n| n.parse().expect("ADOPT_KEYS is a number"))
@@ -161,7 +161,7 @@ async fn fill(conn: &mut MultiplexedConnection, keys: usize) {
     }
 }
 
-/// Writes all the time, to the server itself.
+/// Writes directly to the server until the returned flag is set.
 fn load(port: u16) -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
@@ -195,7 +195,7 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     fill(&mut direct, keys()).await;
     let stop = load(server.port);
     let tokens = Tokens::start(server.port, 2, "direct");
-    // It waits for somebody to say what is to become of the server's data.
+    // The proxy waits for an administrator to decide about the server's data.
     let (proxy, port) = journal.proxy(&server, "cell-1");
     eventually("the proxy refuses what it does not know", SOON, || {
         let says = proxy.log().contains("redoubt adopt");
@@ -216,7 +216,7 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     assert_eq!(Scrape::of(&journal.metrics).await.unwrap().value(ADOPTING), 0.0);
     let mut client = serves(port).await;
     run(&mut client, "SET through proxy|INCR count").await;
-    // Clients that are still at the server itself are journalled too.
+    // The journal also records writes of clients that are still connected directly to the server.
     let outcome = tokens.stop().await;
     stop.store(true, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -231,7 +231,7 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     );
     journal.assert_exports(&server, "adopted.rdb").await;
 
-    // From now on there is one way to become master: another server takes over, fed from the journal alone.
+    // From now on the usual takeover applies: another server takes over, fed only from the journal.
     let replay = journal.replay.split_once(':').unwrap();
     let next = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", replay.0, replay.1]).await;
     drop(server);
@@ -260,7 +260,7 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
     let stop = load(server.port);
-    // At any moment: before and after the journal has its base.
+    // Kill the adoption at different times, before and after the journal has its base.
     for pause in [0, 300, 900, 1700] {
         let adopting = journal.adopt(&server);
         tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -275,7 +275,7 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
     run(&mut client, "SET last 1").await;
     journal.assert_exports(&server, "adopted.rdb").await;
 
-    // What the server held before, no journal knows: nothing was trimmed.
+    // The journal has no history from before the adoption. The error must not blame trimming.
     let before = journal
         .dir
         .path()
@@ -316,7 +316,7 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
     }
 }
 
-/// Release candidates of Redis 5.0 left streams behind that say another length than they have entries. Every server since loads them.
+/// Release candidates of Redis 5.0 left streams whose stored length differs from their number of entries. All later servers load them.
 #[tokio::test]
 async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     let dir = tempfile::tempdir().unwrap();
@@ -333,7 +333,7 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     drop(plain);
     let file = dir.path().join("dump.rdb");
     let mut rdb = std::fs::read(&file).unwrap();
-    // Its length, its last id and its first.
+    // The stream's length, last id and first id.
     let numbers = [3, 3, 0x40, 77, 1, 0x40, 77];
     let length = rdb
         .windows(numbers.len())
@@ -382,7 +382,7 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     journal.assert_exports(&server, "wrong-length.rdb").await;
 }
 
-/// What it was told since the adoption ended is nowhere else.
+/// Only the server holds the writes that it received after the adoption stopped.
 #[tokio::test]
 async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
     let journal = Journal::start().await;
@@ -398,7 +398,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
     let (host, port) = journal.replay.split_once(':').unwrap();
     let replica = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", host, port]).await;
     adopting.kill().await;
-    // More than the server can show again.
+    // Write more than the server's backlog holds.
     run(&mut direct, "CONFIG SET repl-backlog-size 16384|SET kept 1").await;
     fill(&mut direct, 5000).await;
 
@@ -472,7 +472,7 @@ async fn two_adoptions_that_share_a_directory_keep_their_own_files() {
         })
         .await;
     }
-    // No proxy has come, so both still follow their servers.
+    // No proxy has started, so both adoptions still follow their servers.
     let names = std::fs::read_dir(dir.path())
         .unwrap()
         .map(|file| file.unwrap().file_name());

@@ -27,7 +27,7 @@ fn options(url: &str) -> Options {
     }
 }
 
-/// What `redoubt archive list` says, once it reaches `offset` and has a base if one is wanted.
+/// Waits until the archive reaches `offset` and has at least `bases` bases. Returns the output of `redoubt archive list`.
 async fn archived(cluster: &DevCluster, url: &str, offset: u64, bases: usize) -> serde_json::Value {
     eventually("an archive of all that was written", SOON, || async {
         let (code, out, err) = cluster
@@ -71,7 +71,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     let endpoints = cluster.endpoints().join(",");
     let (code, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
     assert!(code == 0 && out.contains(&url), "status lists it: {out}{err}");
-    // A node that lost its disk gets the base there, and not from those that serve.
+    // A node that lost its disk fetches the base from the archive, not from the serving nodes.
     let lost = cluster.leader().await;
     cluster.wipe_and_replace(&lost).await;
     eventually("the base comes out of the archive", SOON, || {
@@ -82,7 +82,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
         std::future::ready(if got { Ok(()) } else { Err(log) })
     })
     .await;
-    // Not only the journal: nothing of the cluster runs any more.
+    // Stop the whole cluster, not only the journal.
     cluster.down().await;
 
     let groups: Vec<_> = aside
@@ -132,7 +132,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     assert_eq!(code, 0, "{err}");
     assert!(out.lines().count() >= groups.len(), "all of it can be read");
 
-    // Into a server that can't be told REPLICAOF, as an ordinary client.
+    // Replay as an ordinary client, as needed for a server that does not allow REPLICAOF.
     let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let into = format!("redis://{}", target.address());
     let log = dir.path().join("replay.log");
@@ -164,7 +164,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     );
 }
 
-/// An S3 on loopback, and what leads there.
+/// Starts an S3 server on loopback. Returns it and the environment variables that point to it.
 async fn s3(args: &[&str]) -> (ClientProgram, Vec<(&'static str, String)>) {
     let mut s3 = ClientProgram::start("s3.py", args);
     let port = s3.until("serving", SOON).await.pop().unwrap();
@@ -223,7 +223,7 @@ async fn a_store_that_overwrites_is_written_by_one_replay_at_a_time() {
     assert!(out.contains("standby"), "{out}{err}");
     assert!(second.log().contains("If-None-Match"), "{}", second.log());
 
-    // It takes over.
+    // The second replay takes over.
     cluster.dev("stop", "replay-1").await;
     run(&mut client, "SET more 1").await;
     archived(&cluster, url, tail().await, 0).await;
@@ -275,7 +275,7 @@ async fn an_archive_in_s3_is_written_and_read() {
     cluster.down().await;
 }
 
-/// All files below `dir` that hold something.
+/// Returns all files below `dir` that hold archived data.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
     let mut files: Vec<_> = entries

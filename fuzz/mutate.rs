@@ -1,6 +1,6 @@
 //! Drives a fuzz target in the ordinary test build, with random edits of its corpus.
 //!
-//! The seed fixes the inputs, so a failure repeats. `make fuzz` runs the search that coverage guides.
+//! The seed fixes the inputs, so a failure repeats. `make fuzz` runs the coverage-guided search.
 
 use super::{Target, corpus_dir, run};
 use proptest::prelude::*;

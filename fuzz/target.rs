@@ -1,20 +1,21 @@
-//! What a fuzz target is, and what is asked of each in every test run. A file of each crate that has some (`#[path]`): none has
-//! to depend on another for it.
+//! Defines a fuzz target, and the checks of it that every test run makes.
+//!
+//! Each crate with targets includes this file by `#[path]`, so that no crate has to depend on another for it.
 
-/// A target: its name, what it does with an input, and inputs to begin with.
+/// A fuzz target and its seed inputs.
 pub struct Target {
-    /// As in `fuzz/fuzz_targets`.
+    /// The target's name in `fuzz/fuzz_targets`.
     pub name: &'static str,
-    /// Runs it.
+    /// The function that takes an input.
     pub run: fn(&[u8]),
-    /// Inputs that reach far.
+    /// The function that makes the seeds: inputs that reach deep into the code.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
 /// Runs the target `name` of `targets`.
 ///
 /// # Panics
-/// When there is none of that name, or it finds a fault.
+/// When no target has that name, or the target finds a fault.
 pub fn run(targets: &[Target], name: &str, bytes: &[u8]) {
     match targets.iter().find(|t| t.name == name) {
         Some(target) => (target.run)(bytes),
@@ -35,14 +36,14 @@ fn corpus_dir(target: &str) -> std::path::PathBuf {
         .collect()
 }
 
-/// Set to write the corpus anew.
+/// The environment variable that makes the test rewrite the seed files.
 #[cfg(test)]
 const WRITE: &str = "REDOUBT_WRITE_SEEDS";
 
-/// Gives each target its seeds.
+/// Runs each target on its seeds, and compares the seeds with the corpus.
 ///
 /// # Panics
-/// When a target finds a fault, or the corpus in the repository does not hold the seeds of this format.
+/// When a target finds a fault, or the corpus in the repository does not hold the current seeds.
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the corpus lies beside the sources")]
 pub fn take_seeds(targets: &[Target]) {

@@ -1,20 +1,20 @@
-//! CPU time and context switches of single threads, from the scheduler's statistics in /proc.
+//! Reads the CPU time and context switches of each thread from the scheduler's statistics in /proc.
 
 use std::collections::BTreeMap;
 use std::fs::{DirEntry, read_dir, read_to_string};
 
-/// What one thread used.
+/// The CPU time and context switches of one thread.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ThreadUse {
     pub(crate) process: String,
-    /// `main` for a process's first thread.
+    /// The thread's name, or `main` for a process's first thread.
     pub(crate) thread: String,
     pub(crate) cpu_us: f64,
-    /// How often a core switched to it.
+    /// How often a core switched to the thread.
     pub(crate) switches: f64,
 }
 
-/// What threads have used since they started, by thread id.
+/// The usage of each thread since it started, by thread id.
 pub(crate) struct Threads(BTreeMap<u32, ThreadUse>);
 
 impl Threads {
@@ -26,7 +26,7 @@ impl Threads {
         Threads(all.collect())
     }
 
-    /// What each used per operation since `before`, the busiest first. A thread that has ended meanwhile is missing.
+    /// Returns each thread's usage per operation since `before`, the busiest first. A thread that has ended meanwhile is missing.
     pub(crate) fn per_operation(self, before: &Threads, operations: u64) -> Vec<ThreadUse> {
         let share = |(id, now): (u32, ThreadUse)| {
             let (cpu_us, switches) = before.0.get(&id).map_or((0.0, 0.0), |t| (t.cpu_us, t.switches));
@@ -62,7 +62,7 @@ pub(crate) fn shown(threads: &[ThreadUse]) -> String {
 
 fn read_thread(process: &str, pid: u32, task: &DirEntry) -> Option<(u32, ThreadUse)> {
     let id: u32 = task.file_name().to_str()?.parse().ok()?;
-    // Nanoseconds on a core, nanoseconds in a run queue, and turns on a core.
+    // The fields are nanoseconds on a core, nanoseconds in a run queue, and the number of time slices.
     let statistics = read_to_string(task.path().join("schedstat")).ok()?;
     let field = |n| statistics.split_whitespace().nth(n)?.parse::<f64>().ok();
     let used = ThreadUse {

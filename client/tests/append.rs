@@ -17,7 +17,7 @@ fn push(appender: &mut Appender, n: usize) {
     appender.push(payload(n), WallTime::from_ms(1));
 }
 
-/// Pushes entries `from..to` and takes their answers, as fast as the window allows.
+/// Pushes entries `from..to` and collects their responses, as fast as the window allows.
 async fn run(appender: &mut Appender, from: usize, to: usize) -> Vec<Appended> {
     let mut pushed = from;
     let mut answers = Vec::new();

@@ -1,4 +1,4 @@
-//! H6: one cluster, however often its making is cut.
+//! Bootstrap creates exactly one cluster, however often it is interrupted (H6).
 
 use crate::fake::Fake;
 use redoubt_client::{ClientError, Reason};
@@ -41,7 +41,7 @@ async fn h06_nothing_is_minted_while_a_node_is_unreachable() {
 async fn h06_a_bootstrap_cut_midway_is_completed_by_the_next() {
     let fake = Fake::empty(3).await;
     let first = fake.client().bootstrap(SOON).await.unwrap();
-    // As if the first call had died behind the first node.
+    // Simulate a first call that died after the first node.
     for node in &fake.nodes[..2] {
         node.disk().seed = None;
     }

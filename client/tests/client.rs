@@ -1,4 +1,4 @@
-//! The client finds who can answer, and says in time when nobody can.
+//! The client finds a node that can answer, and fails by its deadline when no node can.
 
 use crate::fake::{CLUSTER, Fake, replid};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason, ReplicaReport, WriterError};
@@ -256,7 +256,7 @@ async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_no
         Client::new(fake.env.clone(), config)
     };
     assert_eq!(of_first_node().describe(SOON).await.unwrap().node_name, "n1");
-    // The address of this node's former leader belongs to another cluster by now.
+    // The address of this node's former leader now belongs to another cluster.
     fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
     let acquired = of_first_node().acquire(holder(1), "", SOON, SHORT).await;
     assert!(

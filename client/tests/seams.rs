@@ -1,4 +1,4 @@
-//! What the programs rely on: calls can be made from any task, and the streams can be moved into one.
+//! The client's futures and streams are `Send`. The programs rely on that to use them from any task.
 
 use redoubt_client::{Appender, Client, Tailer};
 use redoubt_types::{Epoch, HolderId, Offset};

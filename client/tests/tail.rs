@@ -1,4 +1,4 @@
-//! A tail passes on nothing that is not verified, and goes on elsewhere when a node can't serve.
+//! A tail returns only verified bytes, and continues on another node when its node can't serve.
 
 use crate::fake::{Fake, offset, replid};
 use redoubt_client::{Client, TailError, TailEvent, Tailer};
@@ -10,14 +10,14 @@ fn written(to: usize) -> Vec<u8> {
     (0..to).flat_map(|n| format!("entry {n};").into_bytes()).collect()
 }
 
-/// A cluster whose journal holds `count` entries.
+/// Starts a cluster whose journal holds `count` entries.
 async fn journal(nodes: usize, count: usize) -> Fake {
     let fake = Fake::cluster(nodes).await;
     fake.change(|s| (0..count).for_each(|n| s.write(format!("entry {n};").as_bytes())));
     fake
 }
 
-/// Reads until `until` was passed on; returns the bytes, and checks their offsets and chain.
+/// Reads up to the offset `until` and returns the bytes. Checks that the entries' offsets are contiguous.
 async fn read(tailer: &mut Tailer, from: usize, until: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while from + bytes.len() < until {
@@ -97,7 +97,7 @@ async fn a_tail_that_does_not_follow_ends_at_the_confirmed_tail() {
 #[tokio::test]
 async fn h07_a_rotten_record_is_read_from_another_node() {
     let fake = journal(3, 50).await;
-    // Each node is rotten elsewhere, so that whichever is asked first shows it; one also by its own account.
+    // Each node is corrupt at another offset, so the tail meets corruption wherever it starts. One node also reports damage itself.
     fake.nodes[0].faults().rot_at = Some(100);
     fake.nodes[1].faults().rot_at = Some(200);
     fake.nodes[2].faults().rot_at = Some(300);
@@ -172,7 +172,7 @@ async fn a_silent_node_is_left() {
 #[tokio::test]
 async fn a_node_that_is_cut_off_in_good_faith_is_left() {
     let fake = journal(3, 20).await;
-    // Whichever of the two it begins at: both know the first half only.
+    // Two nodes have only the first half, so the tail must leave whichever of them it starts at.
     fake.nodes[0].faults().cut_off_at = Some(80);
     fake.nodes[1].faults().cut_off_at = Some(80);
     let mut tailer = tail(&fake.client(), 0);
@@ -268,7 +268,7 @@ async fn what_one_node_has_trimmed_is_read_from_another() {
     for _ in 0..5 {
         assert_eq!(read(&mut tail(&fake.client(), 0), 0, end).await, written(2));
     }
-    // Nobody waits for a minority that is not there.
+    // The tail does not wait for a minority that is down.
     fake.nodes[2].kill().await;
     let gone = failure(&mut tail(&fake.client(), 0)).await;
     assert_eq!(

@@ -1,7 +1,8 @@
-//! Measures the storage alone on this machine's disk: appends per second and how long each takes to be
-//! durable, by payload and by how many are unanswered at once. The lines of depth 0 are a bare write and
-//! fdatasync in a loop, into a file that was filled with zeros before: what the disk gives at depth 1. The last lines
-//! are of logs with small segments, each of which rolls many times: what that costs.
+//! Measures the storage layer alone on this machine's disk: appends per second and the time until each is durable, by payload size and by
+//! the number in flight.
+//!
+//! The lines of depth 0 are a bare loop of write and fdatasync into a zero-filled file. They show the disk's limit at depth 1. The last
+//! lines use small editlogs, and show the cost of rolling often.
 //!
 //! `cargo run --release -p redoubt-journal --example segment_throughput -- DIR [SECONDS]`
 
@@ -116,7 +117,7 @@ fn run(
         };
         let (sent, answered) = (env.now(), answered.clone());
         let done = move |result| {
-            // Answers that come after the end are not counted.
+            // Results that arrive after the run are not counted.
             let _ = answered.send((sent, result));
         };
         storage.append(vec![record], Box::new(done));
@@ -135,7 +136,7 @@ fn run(
     print(size, depth, micros, now.since(start));
     let (closed, wait) = mpsc::channel();
     storage.close(Box::new(move |result| {
-        // Whoever waits is the next line.
+        // The receiver still exists, because the next statement waits on it.
         let _ = closed.send(result);
     }));
     wait.recv()??;

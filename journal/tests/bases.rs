@@ -1,5 +1,6 @@
-//! Bases on three real nodes, by way of the real client: given, read, committed only if they are what they say and a majority holds
-//! them, fetched by whoever lacks them.
+//! Tests bases on three real nodes through the real client: upload, read and commit.
+//!
+//! A base is committed only if its manifest is true and a majority holds it. A node that lacks it fetches it.
 
 use crate::cluster;
 use crate::cluster::{REPLID, RUN_ID, RunningNode, Trio, append, outcome, send};
@@ -27,7 +28,7 @@ fn client(trio: &Trio) -> Client {
     )
 }
 
-/// What stands for an RDB: a node does not look into it.
+/// Returns bytes that stand in for an RDB file. A node does not parse them.
 fn rdb(seed: u8) -> Vec<u8> {
     (0..BASE_CHUNK_BYTES * 5 / 2)
         .map(|i| (i / 999) as u8 ^ seed)
@@ -43,7 +44,7 @@ fn chunks_of(bytes: &[u8], from: u64) -> Chunks {
     rx
 }
 
-/// Appends a SELECT, then `sets` SETs, in entries of `per_entry` of them; returns the stream.
+/// Appends a SELECT and `sets` SETs, with `per_entry` commands in each entry. Returns the leader and the stream.
 async fn write(trio: &mut Trio, sets: usize, per_entry: usize) -> (usize, Vec<u8>) {
     let (leader, grant) = trio.acquire(7).await;
     let (mut stream, mut requests) = (Vec::new(), Vec::new());
@@ -59,7 +60,7 @@ async fn write(trio: &mut Trio, sets: usize, per_entry: usize) -> (usize, Vec<u8
     (leader, stream)
 }
 
-/// The base of `groups` groups of the stream.
+/// Returns the base after the first `groups` transactions of the stream.
 fn base(stream: &[u8], groups: usize, rdb: &[u8]) -> Base {
     let at = SELECT.len() + (groups - 1) * SET.len();
     Base {
@@ -99,7 +100,7 @@ async fn read(client: &Client, base: &Base) -> Result<Vec<u8>, ClientError> {
     Ok(all)
 }
 
-/// Waits until every node holds `base` as the journal's.
+/// Waits until every node holds `base` as the journal's current base.
 async fn held_by_all(client: &Client, trio: &Trio, base: &Base) {
     for node in &trio.nodes {
         for attempt in 0.. {
@@ -129,7 +130,7 @@ async fn a_base_that_a_majority_holds_becomes_the_journals_and_the_third_node_ge
     let mut trio = Trio::start().await;
     let (leader, stream) = write(&mut trio, 50, 7).await;
     let (client, bytes) = (client(&trio), rdb(1));
-    // In the midst of an entry.
+    // The first base lies in the middle of an entry.
     let first = base(&stream, 10, &bytes);
     put(&client, &trio.nodes[leader], &first, &bytes).await.unwrap();
     put(&client, &trio.nodes[(leader + 1) % 3], &first, &bytes)
@@ -142,7 +143,7 @@ async fn a_base_that_a_majority_holds_becomes_the_journals_and_the_third_node_ge
         .expect("the success that it was");
     held_by_all(&client, &trio, &first).await;
     assert_eq!(read(&client, &first).await.unwrap(), bytes);
-    // At the tail, and in its place.
+    // The second base lies at the tail, and replaces the first.
     let newer = rdb(2);
     let second = base(&stream, 51, &newer);
     for node in &trio.nodes {
@@ -155,7 +156,7 @@ async fn a_base_that_a_majority_holds_becomes_the_journals_and_the_third_node_ge
         .unwrap();
     held_by_all(&client, &trio, &second).await;
     assert_eq!(read(&client, &second).await.unwrap(), newer);
-    // Each node knows it after a start of its own.
+    // Each node still has the base after a restart.
     for i in 0..3 {
         trio.nodes[i].stop().await;
         trio.start_again(i).await;
@@ -175,7 +176,7 @@ async fn h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds() {
         }
         let result = client.commit_base(base, previous, DEADLINE).await;
         assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
-        // Another manifest of the same RDB would not be taken.
+        // The nodes keep the upload, so they would refuse another manifest for the same RDB.
         for i in 0..3 {
             let path = trio.dirs[i].path().join("bases");
             assert!(std::fs::read_dir(path).unwrap().count() > 0);
@@ -230,20 +231,20 @@ async fn h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds() {
         }
         bad_base(client.commit_base(&lie, None, DEADLINE).await, why);
     }
-    // Made from a base that is not in its place.
+    // The base names a predecessor that is not the current base.
     let previous = BaseName {
         at: Offset::new(1),
         checksum: 2,
     };
     bad_base(commit(&good, Some(previous)).await, "it was made from");
-    // Held by the leader alone.
+    // Only the leader holds this base.
     let newer = rdb(9);
     let lone = base(&stream, 12, &newer);
     put(&client, &trio.nodes[leader], &lone, &newer).await.unwrap();
     bad_base(client.commit_base(&lone, None, DEADLINE).await, "no majority");
     assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
     client.commit_base(&good, None, DEADLINE).await.unwrap();
-    // Two folds at once began with none; the second one is late.
+    // Two concurrent compactions both began without a base. The second commits too late.
     let other = (leader + 1) % 3;
     put(&client, &trio.nodes[other], &lone, &newer).await.unwrap();
     bad_base(
@@ -252,7 +253,7 @@ async fn h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds() {
     );
 }
 
-/// The same base, told apart by its number of keys.
+/// Returns `base` with `n` as its number of keys, to tell it apart.
 fn moved(base: &Base, n: u64) -> Base {
     Base {
         keys: n,
@@ -288,7 +289,7 @@ async fn what_is_not_as_its_checksum_says_is_refused_and_a_cut_transfer_goes_on(
         }
         other => panic!("{other:?}"),
     }
-    // Cut: its sender has no more.
+    // The transfer is cut short, because the sender runs out of bytes.
     let cut = client.put_base(&node.address, &good, |from| {
         chunks_of(&bytes[..BASE_CHUNK_BYTES + 9], from)
     });
@@ -302,7 +303,7 @@ async fn what_is_not_as_its_checksum_says_is_refused_and_a_cut_transfer_goes_on(
         };
         match client.put_base(&node.address, &good, open).await {
             Ok(()) => break,
-            // The node has not seen yet that the first sender is gone.
+            // The node has not yet noticed that the first sender is gone.
             Err(ClientError::Refused {
                 reason: Reason::NotReady,
                 ..
@@ -318,14 +319,14 @@ async fn what_is_not_as_its_checksum_says_is_refused_and_a_cut_transfer_goes_on(
     assert_eq!(reader.next().await.unwrap(), None);
 }
 
-/// Where node `i` has the RDB of its only base.
+/// Returns the path of the RDB file of node `i`'s only base.
 fn rdb_file(trio: &Trio, i: usize) -> PathBuf {
     let files = std::fs::read_dir(trio.dirs[i].path().join("bases")).unwrap();
     let mut files = files.map(|e| e.unwrap().path());
     files.find(|p| p.extension().is_some_and(|e| e == "rdb")).unwrap()
 }
 
-/// No copy is whole, but all of them together are: none may go before what is good of it is elsewhere.
+/// Every copy is damaged, each in another chunk. No node may delete its copy while another needs the intact chunks.
 #[tokio::test]
 async fn a_base_is_whole_again_though_no_copy_was() {
     let mut trio = Trio::start().await;
@@ -345,7 +346,7 @@ async fn a_base_is_whole_again_though_no_copy_was() {
     for _ in 0..4 {
         assert_eq!(read(&client, &good).await.unwrap(), bytes);
     }
-    // Found by reading it again from time to time, where no reader was.
+    // The periodic scrub finds the damage that no reader has met.
     for i in 0..trio.nodes.len() {
         for attempt in 0.. {
             if std::fs::read(rdb_file(&trio, i)).unwrap() == bytes {
@@ -362,15 +363,15 @@ async fn a_base_is_whole_again_though_no_copy_was() {
     assert_eq!(fold.expect("the leader knows").bytes_since_base, behind);
 }
 
-/// Nothing of the past is to be restorable.
+/// A retention that keeps no history for restores.
 const NO_PAST: Retention = Retention {
     age: Duration::ZERO,
     bytes: 0,
 };
-/// More than a segment has, so that each of a few entries fills most of one.
+/// More than half of an editlog, so that each such entry fills most of one.
 const LARGE_BYTES: usize = 700 * 1024;
 
-/// Appends `count` large groups behind `stream`.
+/// Appends `count` large transactions after `stream`. Returns the leader.
 async fn write_large(trio: &mut Trio, stream: &mut Vec<u8>, count: usize) -> usize {
     let (leader, grant) = trio.acquire(7).await;
     for _ in 0..count {
@@ -387,7 +388,7 @@ async fn write_large(trio: &mut Trio, stream: &mut Vec<u8>, count: usize) -> usi
     leader
 }
 
-/// The base at the end of `stream`, which has so many groups.
+/// Returns the base at the end of `stream`, which has `groups` transactions.
 fn base_at_end(stream: &[u8], groups: usize, rdb: &[u8]) -> Base {
     Base {
         name: BaseName {
@@ -405,7 +406,7 @@ async fn beginning(client: &Client, node: &RunningNode) -> u64 {
     describe(client, node).await.beginning.get()
 }
 
-/// Waits until the node's log begins behind its first byte; returns where.
+/// Waits until the node has trimmed its log. Returns the new beginning.
 async fn trimmed(client: &Client, node: &RunningNode) -> u64 {
     for _ in 0..400 {
         let at = beginning(client, node).await;
@@ -425,11 +426,11 @@ fn log_bytes(trio: &Trio, i: usize) -> u64 {
     of.map(|e| e.metadata().unwrap().len()).sum()
 }
 
-/// Every node serves what is behind the base, and refuses what is before its log.
+/// Asserts that every node serves the stream after the base, and refuses offsets before its beginning.
 async fn serves_the_rest(trio: &Trio, client: &Client, at: u64, stream: &[u8]) {
     for node in &trio.nodes {
         let rest = cluster::bytes(&cluster::tail(node, at).await);
-        // The entry that holds the first byte comes whole.
+        // The entry that holds the first byte is sent whole.
         assert!(
             stream.ends_with(&rest) && rest.len() as u64 >= stream.len() as u64 - at,
             "{}",
@@ -467,7 +468,7 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
     }
     serves_the_rest(&trio, &client, at, &stream).await;
     for attempt in 0.. {
-        // Ten large entries were in as many segments.
+        // Before the trim, ten large entries took ten editlogs.
         let left: Vec<_> = (0..3).map(|i| log_bytes(&trio, i)).collect();
         if left.iter().all(|bytes| *bytes <= 6 << 20) {
             break;
@@ -482,7 +483,7 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
     serves_the_rest(&trio, &client, at, &stream).await;
     write_large(&mut trio, &mut stream, 3).await;
     serves_the_rest(&trio, &client, at, &stream).await;
-    // And again, from one base to the next.
+    // The next base trims the log again.
     let newer = rdb(3);
     let second = base_at_end(&stream, 13, &newer);
     for node in &trio.nodes {
@@ -540,7 +541,7 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
         assert_eq!(trimmed(&client, node).await, base.at().get());
     }
 
-    // The fragments behind the cut survive a restart, and the writer finishes their transaction.
+    // The fragments after the trim point survive a restart, and the writer finishes their transaction.
     for i in 0..3 {
         trio.nodes[i].stop().await;
         trio.start_again(i).await;
@@ -579,7 +580,7 @@ async fn a_node_that_was_away_while_the_others_trimmed_gets_their_state_and_the_
     trio.start_again(away).await;
     held_by_all(&client, &trio, &base).await;
     serves_the_rest(&trio, &client, base.at().get(), &stream).await;
-    // From its own disk too, and with it a majority.
+    // The node also restarts from its own disk, and then forms a majority with one other node.
     trio.nodes[away].stop().await;
     trio.start_again(away).await;
     trio.nodes[leader].stop().await;
@@ -597,7 +598,7 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream, 6, &bytes);
     let away = (leader + 1) % 3;
-    // It has all of the journal.
+    // Every node has the whole journal.
     for node in &trio.nodes {
         assert!(cluster::bytes(&cluster::tail(node, 0).await) == stream);
     }
@@ -609,7 +610,7 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
     for i in (0..3).filter(|i| *i != away) {
         trimmed(&client, &trio.nodes[i]).await;
         trio.nodes[i].stop().await;
-        // Both lose it.
+        // Both holders lose the base.
         std::fs::remove_dir_all(trio.dirs[i].path().join("bases")).unwrap();
         trio.start_again(i).await;
     }
@@ -622,7 +623,7 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
         assert!(attempt < 400, "it never learnt of the base");
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
-    // Longer than it takes to look at the bases a few times.
+    // Wait long enough for the node to check its bases several times.
     for _ in 0..12 {
         tokio::time::sleep(Duration::from_millis(250)).await;
         let d = describe(&client, &trio.nodes[away]).await;

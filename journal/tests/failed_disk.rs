@@ -1,5 +1,4 @@
-//! A disk that fails is final for the process: it writes nothing more, ends, and says of what; what it had acknowledged is
-//! there when it is started again.
+//! A disk error is fatal: the node stops writing, and exits with the cause. After a restart it has everything that it acknowledged.
 
 use crate::cluster::power::SimNode;
 use crate::cluster::writer::{Written, acquire, bootstrap, journal, load, within};
@@ -11,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// What the writer knows is what the journal holds, but for an end that was not acknowledged.
+/// Asserts that the journal holds the bytes that the writer sent. Only an unacknowledged end may be missing.
 async fn compare(addresses: &[String], written: &Written) {
     let (_, grant) = within("a writer's return", acquire(addresses, 2)).await.unwrap();
     let tail = grant.position.unwrap().tail as usize;
@@ -29,7 +28,7 @@ async fn a_failed_write_or_sync_ends_the_node() {
     for (call, fault, verb) in [(Call::Sync, Fault::Io, "sync"), (Call::Write, Fault::Io, "write")] {
         let files = SimFiles::new(1);
         let mut node = SimNode::new("n1", files.clone());
-        // One segment is enough: so no spare is made under way, and the call that fails is the log's.
+        // One editlog holds the whole test. The node then makes no spare meanwhile, so the failing call is the log's own.
         node.storage.segment_bytes = Options::default().segment_bytes;
         node.boot();
         let addresses = [node.address.clone()];
@@ -68,9 +67,9 @@ fn catches_an_fsync_that_is_tried_again() {
     redoubt_env::planted::assert_catches("a_failed_write_or_sync_ends_the_node", "fsync_retried");
 }
 
-/// A real process whose files can't become longer than `blocks` of 512 bytes.
+/// Starts a real node process whose files are limited to `blocks` blocks of 512 bytes.
 fn process(dir: &Path, address: &str, blocks: &str) -> Child {
-    // Ignored, the signal of too long a file leaves the error to the process.
+    // With SIGXFSZ ignored, a write past the limit returns an error and does not kill the process.
     let script = format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\"");
     Command::new("sh")
         .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_redoubt-journal")])
@@ -85,7 +84,7 @@ fn process(dir: &Path, address: &str, blocks: &str) -> Child {
 async fn a_process_whose_disk_takes_no_more_says_so_and_ends_with_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let addresses = [free_address()];
-    // A little more than a fresh segment.
+    // The limit is slightly more than the size of a new editlog.
     let child = process(dir.path(), &addresses[0], "2100");
     within("bootstrap", bootstrap(&addresses)).await.unwrap();
     let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();

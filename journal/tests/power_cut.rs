@@ -1,14 +1,14 @@
-//! What was acknowledged survives a power cut of all nodes at once: kill -9 never tests fsync, a cut does.
+//! Acknowledged appends survive a power cut of all nodes at once. A power cut tests fsync, which kill -9 never does.
 
 use crate::cluster::power::SimNode;
 use crate::cluster::writer::{Written, acquire, bootstrap, journal, load, within};
 use redoubt_env::sim_files::SimFiles;
 use std::time::Duration;
 
-/// Rounds of load, power cut, and return.
+/// The number of rounds. Each has a load, a power cut and a restart.
 const ROUNDS: u64 = 5;
 
-/// Runs the rounds; what was lost is an error.
+/// Runs the rounds. Returns the number of acknowledged bytes, or an error if any were lost.
 async fn run(disks: impl Fn(u64) -> SimFiles, seed: u64) -> Result<usize, String> {
     let mut nodes: Vec<SimNode> = (0..3)
         .map(|i| SimNode::new(&format!("n{i}"), disks(seed + i)))

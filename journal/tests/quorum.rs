@@ -1,4 +1,4 @@
-//! Three nodes agree on a journal: appends are admitted once, in order, and every node serves the same.
+//! Three nodes agree on a journal: they admit each append once and in order, and all serve the same bytes.
 
 use crate::cluster;
 use crate::cluster::{REPLID, RUN_ID, Trio, append, bytes, outcome, send, tail};
@@ -29,7 +29,7 @@ async fn appends_are_admitted_once_and_served_by_every_node() {
     for (i, answer) in answers.iter().enumerate() {
         assert_eq!(outcome(answer), Ok(((i as u64 + 1) * SET.len() as u64, false)));
     }
-    // The same once more is the same success, and adds nothing.
+    // Repeated appends succeed as duplicates, and add nothing.
     let again = send(&trio.nodes[leader], requests).await;
     assert!(
         again
@@ -46,7 +46,7 @@ async fn appends_are_admitted_once_and_served_by_every_node() {
             node.address
         );
     }
-    // Every node starts again from its own disk and still serves the same.
+    // Every node restarts from its own disk and still serves the same bytes.
     for i in 0..3 {
         trio.nodes[i].stop().await;
         let (env, address) = (trio.env.clone(), trio.nodes[i].address.clone());
@@ -245,8 +245,8 @@ async fn a_lineage_needs_its_epoch_and_the_tail_and_is_told_to_readers() {
     assert_eq!(start.lineage.len(), 2);
 }
 
-/// A leader that still takes itself for one, while its voters have voted in a later term: what it says of the tail could be
-/// older than what another leader has acknowledged since.
+/// The leader believes that it still leads, but its voters have voted in a later term. Its tail could be older than what another leader has
+/// acknowledged since.
 #[tokio::test]
 async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothing() {
     use redoubt_proto::v1::raft_client::RaftClient;
@@ -276,7 +276,7 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
     };
     let whole = asked.read_index(whole).await.unwrap().into_inner();
     assert!(whole.read.is_some_and(|read| read.index >= index), "{whole:?}");
-    // Both vote for one of them, as they would for a candidate whose log is ahead of theirs.
+    // Both followers vote for one of the two, as they would for a candidate whose log is ahead of theirs.
     for voter in &voters {
         let vote = v1::RaftVoteRequest {
             envelope: Some(envelope(voters[0], *voter)),
@@ -308,7 +308,7 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
     let answer = asked.read_index(read).await.unwrap().into_inner();
     let elected_anew = answer.read.is_some_and(|read| read.term > LATER);
     assert!(answer.read.is_none() || elected_anew, "{answer:?}");
-    // What is asked of another cluster's or another incarnation's node is not answered (H6).
+    // A node refuses a request that is meant for another cluster or another node id (H6).
     let mut other = envelope(leader, voters[0]);
     other.to_node += 1;
     let request = v1::RaftCurrentVoteRequest {
@@ -328,7 +328,7 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
     }
 }
 
-/// When whoever asks for a bootstrap leaves: before it has begun, while the seed is written, or so many polls after it is durable.
+/// When the caller abandons a bootstrap: before it begins, while the seed is written, or this many polls after the seed is durable.
 #[derive(Clone, Copy, Debug)]
 enum Leaves {
     Before,
@@ -337,7 +337,7 @@ enum Leaves {
 }
 
 impl Leaves {
-    /// Whether it polls once more, after `polls` of which `behind` found the seed durable.
+    /// Whether the caller polls again. It has made `polls` polls, and `behind` of them found the seed durable.
     fn goes_on(self, polls: u32, behind: u32) -> bool {
         match self {
             Leaves::Before => false,
@@ -347,15 +347,15 @@ impl Leaves {
     }
 }
 
-/// Whoever asks for a bootstrap may leave at any moment of it. Repeated, it is the success that it was only if Raft runs; a
-/// node whose Raft was begun and not finished ends instead, and is whole when it is started again.
+/// The caller may abandon a bootstrap at any moment. A repeated bootstrap succeeds only if Raft runs. A node whose Raft is only half
+/// started ends instead, and works after a restart.
 #[tokio::test]
 async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
     let env = Env::real();
     let (mut unbegun, mut finished, mut ended) = (0, 0, 0);
     let mut completed = false;
-    // Counted from the moment at which the seed is durable, which takes a disk as long as it likes; before it, the caller leaves
-    // without having begun, or within the write.
+    // Polls are counted from the moment when the seed is durable, because the disk may take any time for that. The two earlier cases are a
+    // caller that never polls, and one that leaves during the write.
     for leaves in [Leaves::Before, Leaves::Writing]
         .into_iter()
         .chain((0..).map(Leaves::After))
@@ -395,7 +395,7 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             let (mut polls, mut behind) = (0, 0);
             while !completed && leaves.goes_on(polls, behind) {
                 if polls > 0 {
-                    // What it waits for happens meanwhile, so that this poll finds something else than the last.
+                    // Let the awaited work progress, so that this poll sees a later state than the last.
                     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 }
                 completed = futures_util::poll!(left.as_mut()).is_ready();

@@ -1,4 +1,4 @@
-//! `redoubt.v1.Cluster` of a fake node.
+//! Implements `redoubt.v1.Cluster` for a fake node.
 
 use super::service::{Service, refusal};
 use redoubt_proto::v1;

@@ -1,6 +1,6 @@
-//! A journal for the client's tests: the wire is real, the cluster behind it is one mutex, and each node fails on
-//! demand. A node runs on a thread and runtime of its own, so that killing it cuts every connection, as a
-//! dead process does.
+//! A fake journal for the client's tests. The nodes speak real gRPC, share one state behind a mutex, and fail on demand.
+//!
+//! Each node has its own thread and runtime, so killing it closes every connection, like the death of a process.
 #![allow(dead_code, reason = "each test file uses its own part of it")]
 #![allow(
     clippy::unwrap_used,
@@ -31,7 +31,7 @@ pub(crate) struct Shared {
     pub(crate) lineage: Vec<v1::LineageStep>,
     pub(crate) boundaries: Vec<(u64, u64)>,
     pub(crate) addresses: Vec<String>,
-    /// Every call as it came in: the node and the kind.
+    /// The node and the kind of every call, in order of arrival.
     pub(crate) calls: Vec<(usize, &'static str)>,
     pub(crate) reports: Vec<(usize, String)>,
 }
@@ -53,7 +53,7 @@ impl Shared {
         }
     }
 
-    /// Admits as the state machine would; `Ok` is whether it was a retry.
+    /// Admits an entry as the state machine would. Returns whether it was a retry.
     pub(crate) fn admit(&mut self, e: &v1::Entry) -> Result<bool, v1::Refusal> {
         let refuse = |reason: v1::Reason, message: &str| v1::Refusal {
             reason: reason.into(),
@@ -101,7 +101,7 @@ impl Shared {
         self.admit(&entry).unwrap();
     }
 
-    /// A new replid from the tail on.
+    /// Adds a lineage step with a new replid at the tail.
     pub(crate) fn step(&mut self, n: u8) {
         let from = self.bytes.len() as u64;
         self.lineage.push(v1::LineageStep {
@@ -112,49 +112,49 @@ impl Shared {
     }
 }
 
-/// How a node fails.
+/// The faults of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Faults {
     /// Refuses appends and writer operations with this reason.
     pub(crate) refuse: Option<v1::Reason>,
     /// Refuses every request for the journal with this reason.
     pub(crate) lacks_journal: Option<v1::Reason>,
-    /// Takes everything and answers nothing.
+    /// Accepts requests and never responds.
     pub(crate) silent: bool,
-    /// Answers appends this much later.
+    /// Delays each response to an append by this much.
     pub(crate) answer_delay: Duration,
-    /// Breaks an append stream after so many admitted entries, the last of them unanswered.
+    /// Breaks an append stream after this many admitted entries. The last of them gets no response.
     pub(crate) lose_answer_after: Option<usize>,
-    /// Breaks a tail after so many entries.
+    /// Breaks a tail after this many entries.
     pub(crate) cut_tail_after: Option<usize>,
-    /// Says nothing more on a tail after so many entries.
+    /// Goes silent on a tail after this many entries.
     pub(crate) mute_tail_after: Option<usize>,
     /// Flips a bit of the entry that holds this byte.
     pub(crate) rot_at: Option<u64>,
     /// Refuses the entry that holds this byte as damaged.
     pub(crate) damaged_at: Option<u64>,
-    /// Knows of nothing from this byte on, in good faith.
+    /// Lacks the journal from this byte on, and is unaware of that.
     pub(crate) cut_off_at: Option<u64>,
-    /// Has trimmed what is before.
+    /// Has trimmed the journal before this offset.
     pub(crate) begins: u64,
-    /// Holds other bytes: all chains differ.
+    /// Holds another history, so all chains differ.
     pub(crate) fork: bool,
     /// Never finds a quorum.
     pub(crate) unconfirmed: bool,
-    /// Says that it belongs to this cluster.
+    /// Claims to belong to this cluster.
     pub(crate) foreign: Option<ClusterId>,
-    /// Names no leader when it is not the leader itself.
+    /// Gives no leader hint in its refusals.
     pub(crate) no_hint: bool,
 }
 
-/// What a node keeps on its disk.
+/// The state of a node that survives a restart.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
     pub(crate) node_id: u64,
     pub(crate) seed: Option<v1::BootstrapRequest>,
 }
 
-/// One node.
+/// One fake node.
 pub(crate) struct Node {
     pub(crate) index: usize,
     pub(crate) address: String,
@@ -173,7 +173,7 @@ impl Node {
         self.disk.lock().unwrap()
     }
 
-    /// Cuts every connection, as the death of a process does.
+    /// Closes every connection, like the death of a process.
     pub(crate) async fn kill(&mut self) {
         if let (Some(stop), Some(stopped)) = (self.stop.take(), self.stopped.take()) {
             stop.send(()).unwrap();
@@ -182,7 +182,7 @@ impl Node {
     }
 }
 
-/// The cluster.
+/// The fake cluster.
 pub(crate) struct Fake {
     pub(crate) env: Env,
     pub(crate) shared: Arc<Mutex<Shared>>,
@@ -198,7 +198,7 @@ pub(crate) fn replid(n: u8) -> ReplId {
 pub(crate) const CLUSTER: ClusterId = ClusterId::new([0xc1; 16]);
 
 impl Fake {
-    /// Nodes without a cluster.
+    /// Starts nodes that are not bootstrapped.
     pub(crate) async fn empty(count: usize) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_test_writer()
@@ -228,7 +228,7 @@ impl Fake {
             nodes: Vec::new(),
         };
         for index in 0..count {
-            // Ids fall as indexes rise, so that sorting by id shows.
+            // Ids fall as indexes rise, so that a test can see whether members were sorted by id.
             let disk = Disk {
                 node_id: 100 - index as u64,
                 seed: None,
@@ -248,7 +248,7 @@ impl Fake {
         fake
     }
 
-    /// Nodes of a cluster; node 0 leads, epoch 1 is granted.
+    /// Starts a cluster. Node 0 leads, and epoch 1 is granted.
     pub(crate) async fn cluster(count: usize) -> Self {
         let fake = Fake::empty(count).await;
         {
@@ -270,7 +270,7 @@ impl Fake {
         result
     }
 
-    /// Starts a node, at the address it had.
+    /// Starts a node at its previous address.
     pub(crate) async fn start(&mut self, index: usize) {
         let (stop, stopping) = oneshot::channel();
         let (up, started) = oneshot::channel();
@@ -321,7 +321,7 @@ impl Fake {
         Client::new(self.env.clone(), self.config())
     }
 
-    /// The nodes that got calls of this kind, in order.
+    /// Returns the nodes that got calls of this kind, in order.
     pub(crate) fn calls(&self, what: &str) -> Vec<usize> {
         self.shared()
             .calls

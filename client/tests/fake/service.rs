@@ -1,4 +1,4 @@
-//! `redoubt.v1` over the shared journal.
+//! Implements `redoubt.v1` on the shared journal.
 
 use super::{Disk, Faults, Shared};
 use redoubt_env::Env;
@@ -107,7 +107,7 @@ impl Service {
         Ok(())
     }
 
-    /// One append: its answer, and whether the stream breaks.
+    /// Handles one append. Returns its response, and whether the stream breaks.
     fn append_one(&self, request: v1::AppendRequest, admitted: usize) -> (v1::AppendResponse, bool) {
         let entry = request.entry.unwrap();
         let result = self
@@ -189,7 +189,7 @@ impl Service {
                 return;
             }
             let event = self.next_event(&faults, at, &mut steps);
-            // The same mark again only as a sign of life.
+            // A mark is repeated only as a keepalive.
             let again = matches!(event, Event::Mark(_)) && marked == Some(at);
             let life = Duration::from_millis(300);
             if again && self.env.timeout(life, changes.changed()).await.is_ok() {
@@ -217,7 +217,7 @@ impl Service {
         }
     }
 
-    /// Up to where this node knows the journal, in bytes and entries.
+    /// Returns how much of the journal this node has, in bytes and in entries.
     fn known(&self, shared: &Shared) -> (u64, usize) {
         let limit = self.faults().cut_off_at.unwrap_or(u64::MAX);
         let mut end = 0;
@@ -528,12 +528,12 @@ impl Journal for Service {
     }
 }
 
-/// What the client does with bases is tried on real nodes (`journal/tests/bases.rs`).
+/// Refuses a call about bases. `journal/tests/bases.rs` tests these calls on real nodes.
 fn no_bases<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("this journal has no bases"))
 }
 
-/// Runs `f` until it ends or nobody listens any more.
+/// Runs `f` until it ends or the receiver of `listener` is dropped.
 fn drop_with<T: Send + 'static>(
     listener: mpsc::Sender<T>,
     env: &Env,
@@ -547,6 +547,6 @@ fn drop_with<T: Send + 'static>(
             () = f => {}
         }
     });
-    // The handle must outlive this call: it ends the task when it is dropped.
+    // The handle must outlive this call, because dropping it ends the task.
     std::mem::forget((task, outer));
 }

@@ -1,4 +1,4 @@
-//! Nodes of a journal in this process, over loopback.
+//! Runs journal nodes in this process, on loopback.
 #![allow(
     unreachable_pub,
     dead_code,
@@ -27,7 +27,7 @@ use tonic::transport::Channel;
 pub const REPLID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 pub const RUN_ID: &str = "cccccccccccccccccccccccccccccccccccccccc";
 
-/// A node, as a membership lists it.
+/// Returns a node's entry for a list of members.
 pub async fn member(client: &mut ClusterClient<Channel>) -> v1::Member {
     let id = client
         .identify(v1::IdentifyRequest {})
@@ -41,7 +41,7 @@ pub async fn member(client: &mut ClusterClient<Channel>) -> v1::Member {
     }
 }
 
-/// What makes `members` the cluster `cluster_id`.
+/// Returns the request that makes `members` the cluster `cluster_id`.
 pub fn first_membership(cluster_id: &str, mut members: Vec<v1::Member>) -> v1::BootstrapRequest {
     members.sort_by_key(|m| m.node_id);
     v1::BootstrapRequest {
@@ -58,7 +58,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Starts a node; `address` is `127.0.0.1:0` the first time.
+    /// Starts a node. Pass `127.0.0.1:0` as `address` for the first start.
     pub async fn start(env: &Env, name: &str, dir: &Path, address: &str) -> RunningNode {
         Self::start_with(env, name, dir, address, Retention::default()).await
     }
@@ -119,7 +119,7 @@ impl RunningNode {
         writer::within("a listening node", listens).await.unwrap();
     }
 
-    /// Stops the node in order.
+    /// Stops the node gracefully.
     pub async fn stop(&mut self) {
         drop(self.stop.take());
         if let Some(task) = self.task.take() {
@@ -140,7 +140,7 @@ impl RunningNode {
     }
 }
 
-/// Three nodes that make one cluster.
+/// Three nodes that form one cluster.
 pub struct Trio {
     pub env: Env,
     pub nodes: Vec<RunningNode>,
@@ -202,7 +202,7 @@ impl Trio {
         first_membership(&self.cluster_id, members)
     }
 
-    /// Asks every node in turn until one answers as the leader does.
+    /// Asks each node in turn until one grants an epoch. Returns that node's index and the grant.
     pub async fn acquire(&self, holder: u64) -> (usize, v1::Grant) {
         use v1::acquire_writer_response::Outcome;
         let mut last = None;
@@ -233,7 +233,7 @@ impl Trio {
     }
 }
 
-/// An append with everything right.
+/// Returns a valid append request.
 pub fn append(epoch: u64, replid: &str, start: u64, chain: Chain, payload: &[u8]) -> v1::AppendRequest {
     v1::AppendRequest {
         request_id: start,
@@ -251,7 +251,7 @@ pub fn append(epoch: u64, replid: &str, start: u64, chain: Chain, payload: &[u8]
     }
 }
 
-/// Sends `requests` on one stream and collects the answers.
+/// Sends `requests` on one stream and collects the responses.
 pub async fn send(node: &RunningNode, requests: Vec<v1::AppendRequest>) -> Vec<v1::AppendResponse> {
     let n = requests.len();
     let stream = futures_util::stream::iter(requests);
@@ -266,7 +266,7 @@ pub async fn send(node: &RunningNode, requests: Vec<v1::AppendRequest>) -> Vec<v
     all
 }
 
-/// The end of an admitted entry and whether it was a duplicate; a refusal's reason otherwise.
+/// Returns the end of an admitted entry and whether it was a duplicate, or the reason of a refusal.
 pub fn outcome(answer: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason> {
     use v1::append_response::Outcome;
     match answer.outcome.as_ref().unwrap() {
@@ -275,8 +275,8 @@ pub fn outcome(answer: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason> {
     }
 }
 
-/// Everything that a node serves from `from` to its confirmed tail. A node that has just started says that it
-/// is not ready until it has heard of a leader; then it is asked again.
+/// Returns all events that a node serves from `from` to its confirmed tail. Retries while the node is not ready, as it is after a start
+/// until it hears of a leader.
 pub async fn tail(node: &RunningNode, from: u64) -> Vec<v1::TailResponse> {
     for _ in 0..200 {
         let request = v1::TailRequest {
@@ -300,7 +300,7 @@ pub async fn tail(node: &RunningNode, from: u64) -> Vec<v1::TailResponse> {
     panic!("{} never became ready", node.address);
 }
 
-/// The bytes of a tail.
+/// Returns the stream bytes in `events`.
 pub fn bytes(events: &[v1::TailResponse]) -> Vec<u8> {
     let mut all = Vec::new();
     for event in events {

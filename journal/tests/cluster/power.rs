@@ -1,4 +1,4 @@
-//! Nodes over simulated disks whose power can be cut.
+//! Runs nodes on simulated disks whose power can be cut.
 
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A node with a runtime of its own: a crash drops the runtime, and with it every task, whatever it was at.
+/// A node with its own runtime. A crash drops the runtime, which stops every task wherever it is.
 pub struct SimNode {
     pub name: String,
     pub address: String,
@@ -26,7 +26,7 @@ impl SimNode {
             name: name.to_owned(),
             address: super::free_address(),
             files,
-            // Small, so that segments follow each other fast.
+            // Small editlogs make the log roll often.
             storage: Options {
                 segment_bytes: 1 << 18,
                 zero_ahead_bytes: 1 << 14,
@@ -36,7 +36,7 @@ impl SimNode {
         }
     }
 
-    /// Boots the node. It may fail to start, if its disk is in no state to.
+    /// Boots the node. The start may fail if the disk is damaged.
     pub fn boot(&mut self) {
         let config = NodeConfig {
             name: self.name.clone(),
@@ -79,7 +79,7 @@ impl SimNode {
         self.life = Some((crash, thread));
     }
 
-    /// The machine loses its power: what was not synced is decided by `seed`, the process is gone.
+    /// Cuts the power and ends the node. `seed` decides which unsynced data survives.
     pub fn power_cut(&mut self, seed: u64) {
         self.files.power_cut(seed);
         if let Some((crash, thread)) = self.life.take() {
@@ -90,7 +90,7 @@ impl SimNode {
         }
     }
 
-    /// Waits until the node ends by itself, and says of what. The machine stays on.
+    /// Waits until the node ends by itself, and returns its error. The power stays on.
     pub async fn ended(&mut self) -> NodeError {
         while self
             .life

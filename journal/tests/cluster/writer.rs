@@ -1,4 +1,4 @@
-//! A writer and a reader that know nodes by their addresses, whatever these run on.
+//! A writer and a reader that need only the nodes' addresses, so they work with real and simulated disks.
 
 use super::{REPLID, append, bytes, outcome};
 use redoubt_env::planted::patience;
@@ -9,7 +9,7 @@ use redoubt_types::Chain;
 use std::future::Future;
 use std::time::Duration;
 
-/// What the test's writer knows: every byte that it sent, and how many of them were acknowledged.
+/// All bytes that the test's writer has sent, and how many of them were acknowledged.
 #[derive(Default)]
 pub struct Written {
     pub sent: Vec<u8>,
@@ -21,7 +21,7 @@ fn set(n: usize) -> Vec<u8> {
     format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()).into_bytes()
 }
 
-/// What `f` comes to, if it does in time.
+/// Returns the output of `f`, or an error if it takes too long.
 pub async fn within<T>(what: &str, f: impl Future<Output = T>) -> Result<T, String> {
     tokio::time::timeout(patience(Duration::from_secs(20)), f)
         .await
@@ -50,7 +50,7 @@ pub async fn acquire(addresses: &[String], holder: u64) -> (String, v1::Grant) {
     }
 }
 
-/// Makes the nodes one cluster.
+/// Bootstraps the nodes as one cluster.
 pub async fn bootstrap(addresses: &[String]) {
     let mut members = Vec::new();
     for address in addresses {
@@ -77,7 +77,7 @@ pub async fn bootstrap(addresses: &[String]) {
     }
 }
 
-/// Everything that some node serves up to its confirmed tail.
+/// Returns the stream up to the confirmed tail, from the first node that serves it.
 pub async fn journal(addresses: &[String]) -> Vec<u8> {
     loop {
         for address in addresses {
@@ -104,7 +104,7 @@ pub async fn journal(addresses: &[String]) -> Vec<u8> {
     }
 }
 
-/// Appends, several at a time, until the node is gone; notes what was acknowledged.
+/// Pipelines appends until `cut` completes, or the node refuses one or is gone. Records in `written` what was acknowledged.
 pub async fn load(address: &str, epoch: u64, written: &mut Written, cut: impl Future<Output = ()>) {
     let Ok(mut client) = JournalClient::connect(format!("http://{address}")).await else {
         return;

@@ -1,4 +1,4 @@
-//! Checks that a cluster's processes neither restart nor grow too much while a test attacks them.
+//! Checks that a cluster's processes neither restart nor grow too much while a test sends them bad input.
 
 use crate::cluster::{Component, DevCluster};
 

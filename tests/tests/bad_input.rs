@@ -1,22 +1,22 @@
-//! Bad input on the ports that speak RESP: garbage, oversized lengths, nesting. A clear error each, to a cluster under
-//! load that does not notice: nothing is lost, nobody is started again, memory is bounded.
+//! Sends bad input to the RESP ports: garbage, oversized lengths and nested arrays. Each input gets a clear error. The cluster under load
+//! loses no write, restarts no process and keeps its memory bounded.
 
 use redoubt_tests::{Abused, Raw, assert_catches, connect, eventually, info_field};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// What a process may take beyond what it took under the same load alone. A client's connection is given 0.4 MB of
-/// buffers at most, a replica's some MB; nobody is given what a length promises.
+/// How much a process may grow beyond its size under the load alone. A client's connection gets at most 0.4 MB of buffers, and a replica's
+/// gets a few MB. A declared length never reserves memory.
 const GROWN_MAX: u64 = 64 << 20;
 
-/// Replicas that take nothing: enough that each journal node has some.
+/// The number of replicas that never read. It is large enough that each journal node serves some.
 const DEAF_REPLICAS: u64 = 24;
 
-/// What the replay may hold for one: its tail's window and prefetch, an entry, and what an allocator rounds up.
+/// The memory that the replay may use for each such replica: its tail's window and prefetch, one entry, and allocator overhead.
 const DEAF_REPLICA_MAX: u64 = 6 << 20;
 
-/// A sequence of bytes that a seed decides (splitmix64).
+/// Returns pseudo-random bytes for a seed (splitmix64).
 fn garbage(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed;
     let mut word = || {
@@ -29,7 +29,7 @@ fn garbage(seed: u64, len: usize) -> Vec<u8> {
     (0..len.div_ceil(8)).flat_map(|_| word()).take(len).collect()
 }
 
-/// What is no request, and the error that is answered.
+/// Returns malformed requests, each with its expected error.
 fn no_requests() -> Vec<(Vec<u8>, &'static str)> {
     let digits = "1".repeat(70_000);
     let texts = [
@@ -85,10 +85,10 @@ async fn random_bytes_are_answered_with_errors_only() {
     for i in 0..200u64 {
         let mut bytes = garbage(seed + i, 1 + (i as usize * 97) % 8192);
         if i % 4 == 0 {
-            // What begins well goes further.
+            // A valid prefix takes the input deeper into the parser.
             bytes.splice(0..0, *b"*3\r\n$3\r\nSET\r\n$");
         } else if i % 4 == 1 {
-            // Inline commands of printable garbage, line after line.
+            // Many inline commands of printable garbage.
             bytes
                 .iter_mut()
                 .for_each(|b| *b = if *b < 8 { b'\n' } else { b' ' + *b % 95 });
@@ -134,7 +134,7 @@ async fn what_lengths_promise_is_not_set_aside_and_what_is_not_finished_is_not_e
     }
     abused.tokens.progress(300, SOON).await;
     drop(open);
-    // A command that never ended was not executed.
+    // The incomplete commands must not have run.
     abused.unhurt(&["half", "k", "large:0", "large:7"]).await;
 }
 
@@ -165,7 +165,7 @@ fn catches_replies_that_are_read_ahead_of_clients() {
     );
 }
 
-/// A replica that shakes hands as far as `REPLCONF`.
+/// Connects as a replica and runs the handshake through `REPLCONF`.
 async fn replica(port: u16) -> Raw {
     let mut replica = Raw::connect_small(port).await;
     replica.send(&[b"PING"]).await;
@@ -186,7 +186,7 @@ async fn what_is_no_handshake_is_refused_by_the_replay_with_its_reason() {
         let shown: String = String::from_utf8_lossy(&bad).chars().take(40).collect();
         let came = client.rest(SOON, &shown).await;
         let wanted = format!("-ERR a replica sent no request: Protocol error: {error}\r\n");
-        // A long line may be judged by its length first.
+        // A long line may hit the length limit first.
         let too_large = came.starts_with(b"-ERR a replica sent a request of more than 16384 bytes");
         assert!(
             String::from_utf8_lossy(&came) == wanted || (bad.len() > 16384 && too_large),
@@ -214,7 +214,7 @@ async fn what_is_no_handshake_is_refused_by_the_replay_with_its_reason() {
         client.send(request).await;
         client.expect(error, SOON).await;
     }
-    // One that could not be told the newest replid.
+    // A replica without psync2 could not learn the newest replid.
     let mut old = Raw::connect(port).await;
     old.send(&[b"PSYNC", b"?", b"-1"]).await;
     let came = old.rest(SOON, "a replica without psync2").await;
@@ -241,7 +241,7 @@ async fn a_replica_of_what_no_history_holds_gets_a_full_sync_and_one_that_talks_
     let mut master = connect(abused.cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     let nobody = "0123456789abcdef0123456789abcdef01234567";
-    // Beyond the confirmed end, before the beginning (the first offset is asked for as 1), and of another history.
+    // Offsets beyond the confirmed end, before the beginning (PSYNC asks for the first byte as 1), and of another history.
     for (replid, from) in [
         (replid.as_str(), "9223372036854775807"),
         (replid.as_str(), "0"),
@@ -252,7 +252,7 @@ async fn a_replica_of_what_no_history_holds_gets_a_full_sync_and_one_that_talks_
         let mut client = replica(port).await;
         client.send(&[b"PSYNC", replid.as_bytes(), from.as_bytes()]).await;
         client.begins("+FULLRESYNC ", SOON).await;
-        // What is no acknowledgement.
+        // Send something other than an acknowledgement.
         let sent = client
             .send_bytes(&[&b"*1\r\n$4\r\nPING\r\n"[..], &garbage(1, 1000)].concat())
             .await;
@@ -278,7 +278,7 @@ async fn replicas_that_do_not_read_cost_little_memory_and_hold_up_nobody() {
         set.arg(format!("large:{i}")).arg(vec![b'x'; 4 << 20]);
         set.exec_async(&mut proxy).await.unwrap();
     }
-    // Those that read are fed meanwhile.
+    // Meanwhile, a replica that reads still gets the stream.
     let mut written = redis::cmd("SET");
     written
         .arg("written")

@@ -1,6 +1,5 @@
-//! Bad input on the journal's gRPC ports: garbage, oversized messages, tails from where nothing is, what is meant for
-//! another cluster. A clear error each, to a cluster under load that does not notice: nothing is lost, nobody is
-//! started again, memory is bounded.
+//! Sends bad input to the journal's gRPC ports: garbage, oversized messages, tails from invalid offsets, and requests for another cluster.
+//! Each input gets a clear error. The cluster under load loses no write, restarts no process and keeps its memory bounded.
 
 use crate::asked::{Asked, OTHER_CLUSTER, OTHER_ID, SOON, append, assert_refused, entry, pay, refusal_of};
 use redoubt_client::TailError;
@@ -16,7 +15,7 @@ use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_ACCEPTED, GRPC_MESSAGE_BYTES_MAX
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// What a tail is answered first.
+/// Returns the first event of a tail.
 async fn tail(journal: &mut JournalClient<Channel>, request: v1::TailRequest) -> Option<Event> {
     let mut events = journal.tail(request).await.expect("a tail").into_inner();
     let first = tokio::time::timeout(SOON, events.message())
@@ -36,8 +35,7 @@ async fn a_tail_from_where_nothing_is_is_refused_by_every_node() {
         from: d.position.tail.get() + (1 << 40),
         follow: true,
     };
-    // Offsets have no sign: what lies before the beginning, -1, is the largest there is, and lies beyond the end. The
-    // beginning itself is 0 until a base is made.
+    // Offsets are unsigned, so -1 is the largest offset and lies beyond the end. The beginning stays at 0 until a base exists.
     for (what, reason, request) in [
         ("beyond the end", Reason::BeyondEnd, good.clone()),
         (
@@ -84,7 +82,7 @@ async fn a_tail_from_where_nothing_is_is_refused_by_every_node() {
             }
         }
     }
-    // In the client's words, and in those of the command line.
+    // The client library and the command line report the same error.
     let beyond = d.position.tail.advance(1 << 40);
     let mut tailer = asked.abused.cluster.journal().tail(beyond, true);
     match tailer.next().await {
@@ -229,7 +227,7 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
         let status = answers.message().await.expect_err("it is too large");
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
     }
-    // Entries of the largest size that is looked at, all wrong, more than any window takes at once.
+    // Send corrupt entries of the largest accepted size, more than any window holds.
     let mut wrong = asked.right().await;
     pay(&mut wrong, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED]);
     entry(&mut wrong).payload_crc ^= 1;
@@ -240,7 +238,7 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
         );
     }
 
-    // A message whose fields are of other kinds, and a method that there is not.
+    // Send a message with the wrong field types, and call methods that don't exist.
     let mut raw = tonic::client::Grpc::new(
         tonic::transport::Endpoint::from_shared(format!("http://{}", asked.abused.cluster.endpoints()[0]))
             .unwrap()
@@ -276,7 +274,7 @@ async fn what_is_no_http_2_ends_its_connection() {
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
         b"*1\r\n$4\r\nPING\r\n".repeat(10),
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a TLS client says hello".to_vec(),
-        // A frame of 16 MB of an unknown kind, settings of a stream, a header block of garbage.
+        // A 16 MB frame of an unknown type, a SETTINGS frame on a stream, and a header block of garbage.
         with_preface(b"\xff\xff\xff\x63\x00\x00\x00\x00\x01"),
         with_preface(b"\x00\x00\x06\x04\x00\x00\x00\x00\x01\x00\x03\x00\x00\x00\x64"),
         with_preface(
@@ -304,7 +302,7 @@ async fn what_is_no_http_2_ends_its_connection() {
             client.rest(SOON, &shown).await;
         }
     }
-    // Connections that say nothing, or half of a preface.
+    // Open connections that send nothing, or half of a preface.
     let mut silent = Vec::new();
     for i in 0..200 {
         let mut client = Raw::connect(asked.abused.cluster.port("journal-1")).await;

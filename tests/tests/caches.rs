@@ -1,4 +1,4 @@
-//! Clients that cache what they read: no cache shows an old value once the writer knows that there is a new one.
+//! Client-side caching: once a write is acknowledged, no cache shows the old value.
 
 use redoubt_tests::{DevCluster, Marker, Options, Raw, assert_catches};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// A reader that caches `key`, over RESP3.
+/// Returns a RESP3 client that caches `key`.
 pub(crate) async fn caching(port: u16, key: &str) -> Raw {
     let mut reader = Raw::connect(port).await;
     reader.send(&[b"HELLO", b"3"]).await;
@@ -38,7 +38,7 @@ async fn a_write_is_acknowledged_only_when_caches_have_heard_of_it() {
         let mut writer = Raw::connect(port).await;
         writer.send(&[b"PING"]).await;
         writer.expect("+PONG\r\n", SOON).await;
-        // The reader's task has no turn, as on a busy machine.
+        // Keep the reader's task from running, as a busy machine would.
         late.hold();
         writer.send(&[b"SET", b"k", b"new"]).await;
         writer
@@ -62,8 +62,8 @@ fn catches_a_write_that_is_acknowledged_before_caches_hear_of_it() {
     );
 }
 
-/// Writers and caching readers that keep the proxy busy: whenever a write has been acknowledged, its invalidation is there to be
-/// read at the reader. A plain server leaves no such gap.
+/// Writers and caching readers keep the proxy busy. When a write is acknowledged, its invalidation must already be in the reader's socket,
+/// as with a plain server.
 #[tokio::test]
 async fn no_cache_is_stale_after_an_acknowledged_write() {
     const WRITES: u64 = 400;
@@ -94,7 +94,7 @@ async fn no_cache_is_stale_after_an_acknowledged_write() {
                 let value = value.to_string();
                 writer.send(&[b"SET", key.as_bytes(), value.as_bytes()]).await;
                 writer.expect("+OK\r\n", SOON).await;
-                // What has been written to a socket on loopback is there; the runtime has to look, no more.
+                // Loopback delivers bytes at once, so the runtime only needs time to poll the socket.
                 let wanted = invalidation(&key);
                 match reader.read(Duration::from_millis(2)).await {
                     Some(came) => assert_eq!(String::from_utf8_lossy(&came), wanted),

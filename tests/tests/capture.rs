@@ -1,5 +1,5 @@
-//! Capture against a real redis-server, into a real journal node: the same bytes whatever is cut, and never
-//! from another server or past a gap.
+//! Tests capture between a real redis-server and a real journal node. The journal gets the same bytes wherever the link is cut. Capture
+//! never reads from another server and never skips a gap.
 
 #[expect(dead_code, reason = "the proxy's own tests use the rest")]
 #[path = "../../redis-proxy/tests/lab/server.rs"]
@@ -39,7 +39,7 @@ async fn a_link_resumes_after_a_cut_with_identical_bytes() {
         )
         .await
         .unwrap();
-        // Some of what is there, at an arbitrary place: the link is dropped in the middle of commands.
+        // Read an arbitrary part of the available bytes, so that the link is dropped in the middle of a command.
         let some = cut.len() + 1 + (round * 977) % 4000;
         while cut.len() < some {
             let mut piece = BytesMut::with_capacity((some - cut.len()).min(700));
@@ -237,7 +237,7 @@ async fn h12_the_master_is_never_told_that_more_is_held_than_is_committed() {
     effects_of(&mut writer, 2).await;
     let after = station.offset().await;
     assert!(committed < after);
-    // Long enough for the repeated ACKs: they keep coming, and say the same.
+    // Wait long enough for several periodic ACKs. None may pass the committed offset.
     for _ in 0..25 {
         let acked = station.acked_offset().await;
         assert!(
@@ -280,7 +280,7 @@ async fn h13_a_backlog_that_was_overrun_while_capture_was_cut_ends_the_session()
         .unwrap();
     effects_of(&mut writer, 1).await;
     station.committed(station.offset().await).await;
-    // In one transaction, so that capture can't be back before the backlog has gone on.
+    // Use one transaction, so that capture can't reconnect before the backlog is overwritten.
     let big = vec![b'v'; 1024 * 1024];
     writer.call(&[b"MULTI"], SOON).await.unwrap();
     writer
@@ -377,7 +377,7 @@ fn catches_the_planted_bugs_of_capture() {
     }
 }
 
-/// A script that writes more at once than the server would keep for a replica that is behind.
+/// A script writes more at once than the server's output buffer limit allows for a replica.
 #[tokio::test]
 async fn a_write_larger_than_a_replicas_buffer_is_captured_whole() {
     const MB: usize = 64;
@@ -390,7 +390,7 @@ async fn a_write_larger_than_a_replicas_buffer_is_captured_whole() {
         b"replica 8mb 8mb 1",
     ];
     assert_eq!(control.call(limit, SOON).await.unwrap().as_str(), Some("OK"));
-    // What capture needs it sets whenever it begins.
+    // Capture applies the settings that it needs each time it connects.
     let before = station.acked_offset().await;
     assert!(before.is_some(), "capture is no replica");
     control

@@ -1,4 +1,4 @@
-//! Client mode: a plain server that can't be told REPLICAOF holds what the journal says, whatever is killed (docs/client-mode.md).
+//! Client mode keeps a plain server that does not allow REPLICAOF equal to the journal, even if processes are killed (docs/client-mode.md).
 
 use crate::feed::{Feed, KEY, field_times, let_short_times_end, write};
 use redis::aio::MultiplexedConnection;
@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// How often replay is killed, unless CLIENT_MODE_KILLS says so.
+/// How often the replay is killed. CLIENT_MODE_KILLS overrides it.
 const KILLS: u64 = 20;
-/// How many kills there are at most before the targets are compared.
+/// The most kills between two comparisons of the targets.
 const KILLS_UNCOMPARED_MAX: u64 = 40;
 
 async fn cluster() -> DevCluster {
@@ -44,7 +44,7 @@ async fn has(feed: &Feed, key: &str, value: &str) {
     .await;
 }
 
-/// Random commands from several clients.
+/// Several clients that send random commands.
 struct Writers {
     stop: Arc<AtomicBool>,
     tasks: Vec<tokio::task::JoinHandle<u64>>,
@@ -61,7 +61,7 @@ impl Writers {
         Writers { stop, tasks }
     }
 
-    /// Returns how many commands they sent.
+    /// Stops the clients and returns how many commands they sent.
     async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         let mut sent = 0;
@@ -76,37 +76,37 @@ fn number_of(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// Given by CLIENT_MODE_SEED, or another one each time.
+/// Returns CLIENT_MODE_SEED, or a different seed for each run.
 fn seed() -> u64 {
     let seed = number_of("CLIENT_MODE_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     println!("CLIENT_MODE_SEED={seed}");
     seed
 }
 
-/// The different values of `field` in the lines of a replay's log that say `what`.
+/// Counts the distinct values of `field` in the log lines that contain `what`.
 fn different(log: &str, what: &str, field: &str) -> usize {
     let lines = log.lines().filter(|line| line.contains(what));
     let values = lines.filter_map(|line| line.split_once(field)?.1.split(' ').next());
     values.collect::<std::collections::BTreeSet<_>>().len()
 }
 
-/// The different offsets at which replays with this log began.
+/// Counts the distinct offsets at which the replays in this log started.
 fn beginnings(log: &str) -> usize {
     different(log, "following into it", " offset=")
 }
 
-/// What the kills of a round were worth.
+/// The coverage that a round of kills achieved.
 #[derive(Default)]
 struct Seen {
     commands: u64,
-    /// Different offsets that replays went on from.
+    /// The number of distinct offsets from which replays resumed.
     offsets: usize,
-    /// Different parts of a base likewise.
+    /// The number of distinct positions within a base from which replays resumed.
     parts: usize,
 }
 
-/// Lets replays follow into one target from the journal's beginning on, or what there is of it, and into another from bases that are
-/// made meanwhile; kills each of them, and compares both targets at the end.
+/// Feeds one target from the start of the journal's history, and another from bases that are made during the round. Kills each replay, and
+/// finally compares both targets with the master.
 async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
     let first = Feed::new(cluster, Server::start(&[]).await);
     let late = Feed::new(cluster, Server::start(&[]).await);
@@ -119,7 +119,7 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
         if kill == kills / 5 {
             run(&mut client, "FLUSHALL").await;
         }
-        // In the midst of the stream, and again: who has a part of the one before goes on with that.
+        // Compact twice in the middle of the stream. A target with part of the earlier base continues with that base.
         if kill == kills / 4 {
             // The random commands flush often, and leave few keys. A slow replay needs longer for this base than it lives.
             commands += writers.stop().await;
@@ -136,13 +136,13 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
         }
         let from_base = kill >= kills / 4 && kill % 2 == 0;
         let (feed, mut args) = (if from_base { &late } else { &first }, vec![]);
-        // Whoever comes behind one of these has a part of the base.
+        // Empty the target, so that the next replay finds a partly loaded base.
         let anew = from_base && (kill / 2).is_multiple_of(3);
         if anew {
             run(&mut feed.server.connect().await, "FLUSHALL|FUNCTION FLUSH").await;
         }
         if anew || from_base && dice.roll(2) == 0 {
-            // So slow that most kills are in the midst of the base.
+            // Slow the replay down, so that most kills happen while it loads the base.
             args = vec!["--max-commands-per-second", "400"];
         }
         let replay = feed.start(&args);
@@ -193,7 +193,7 @@ async fn a_target_equals_the_master_however_often_replay_is_killed() {
     let mut cluster = DevCluster::start(options).await;
     let (began, mut all, mut left) = (std::time::Instant::now(), Seen::default(), kills);
     while left > 0 {
-        // A FLUSHALL takes with it what went wrong before: so the targets are compared now and then.
+        // A FLUSHALL erases earlier mistakes, so compare the targets regularly.
         let now = left.min(KILLS_UNCOMPARED_MAX);
         let seen = round(&cluster, &mut dice, now).await;
         left -= now;
@@ -330,7 +330,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         let (content, log) = feed.run(&["--until-tail"]).await;
         assert!(content, "{name}: {log}");
         assert_eq!(field_a(&feed).await, Some(6), "{name}");
-        // The same with random commands, applied while they are written and later.
+        // Repeat with random commands, which are applied both during and after the writes.
         let writers = Writers::start(&cluster, seed(), true);
         for _ in 0..5 {
             let replay = feed.start(&[]);
@@ -387,7 +387,7 @@ async fn only_one_program_moves_a_targets_position() {
     }
     has(&feed, "k", "49").await;
     has(&feed, "n", "50").await;
-    // One of them was told that it is not alone: which is a matter of luck.
+    // One replay detects the other and stops. Either may be the one that stops.
     eventually("an end", SOON, || {
         let log = second.log();
         std::future::ready(if log.contains("another program moves its position") {
@@ -410,7 +410,7 @@ async fn a_target_on_which_an_effect_fails_is_never_followed_into_again() {
     run(&mut client, "LPUSH l a").await;
     let (content, log) = feed.run(&["--until-tail"]).await;
     assert!(content, "{log}");
-    // Somebody else writes to the target.
+    // Another client writes to the target.
     let mut target = feed.server.connect().await;
     run(&mut target, "DEL l|SET l mine").await;
     run(&mut client, "LPUSH l secret-value").await;
@@ -482,7 +482,7 @@ async fn a_target_that_holds_something_else_is_left_as_it_is() {
     let (content, log) = feed.run(&[]).await;
     assert!(!content && log.contains("function libraries"), "{log}");
 
-    // A user's key of the position's name stops it before that, and says how to go on.
+    // The replay stops before a user's key with the name of the position key, and explains how to continue.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     run(&mut client, "SET before 1|SET redoubt:position users|SET after 1").await;
     let (content, log) = feed.run(&[]).await;

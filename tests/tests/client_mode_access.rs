@@ -1,4 +1,4 @@
-//! Client mode reaches its target however that wants to be reached (docs/client-mode.md).
+//! Client mode reaches its target with a password, an ACL user, TLS or a Unix socket (docs/client-mode.md).
 
 use crate::feed::Feed;
 use redoubt_tests::{
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 const PASSWORD: &str = "of-the-default-user";
-/// As docs/client-mode.md says.
+/// The ACL rules that docs/client-mode.md lists.
 const RIGHTS: &str = "~* &* -@all +@write +multi +exec +watch +get +select +info +function|list +command \
     +scan +hscan +type +pexpiretime";
 
@@ -65,7 +65,7 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
     let shown = ["--into-cert", &own_cert, "--into-key", &own_key, "--until-tail"];
     let with_ca = |ca| [&["--into-ca", ca][..], &shown].concat();
     for (n, (url, args)) in [
-        // The first one is given the base.
+        // The first run loads the base.
         (format!("redis://{login}{plain}"), vec!["--until-tail"]),
         (format!("redis://:{PASSWORD}@{plain}"), vec!["--until-tail"]),
         (format!("unix://{login}{socket}"), vec!["--until-tail"]),
@@ -85,7 +85,7 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
         assert_eq!(found, n, "{url}");
     }
 
-    // Whose certificate somebody else has signed is not spoken to.
+    // The replay rejects a server whose certificate comes from another authority.
     let replay = feed.start(&with_ca(&stranger));
     eventually("it says why", SOON, || {
         let log = replay.log();

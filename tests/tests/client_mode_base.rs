@@ -1,5 +1,4 @@
-//! Client mode where the journal no longer reaches back to its first byte: an empty target begins from the journal's base
-//! (docs/client-mode.md).
+//! In client mode, an empty target starts from the journal's base if the journal has been trimmed (docs/client-mode.md).
 
 use crate::feed::{Feed, KEY, field_times, let_short_times_end};
 use redoubt_tests::{DevCluster, Options, Server, connect, eventually, run, stock, write_all_types};
@@ -9,7 +8,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A cluster that keeps nothing of what a base covers.
+/// Starts a cluster that retains no history before its base.
 async fn cluster(server: Option<PathBuf>) -> DevCluster {
     let args = [
         ("journal", "--retain-seconds=0"),
@@ -25,7 +24,7 @@ async fn cluster(server: Option<PathBuf>) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Makes a new base, and waits until what is before it is gone: the log is cut between two of its files.
+/// Compacts the journal and waits until it is trimmed. The padding is needed because the log is trimmed at a boundary between editlogs.
 async fn fold(cluster: &DevCluster) {
     let mut client = connect(cluster.port("proxy-1")).await;
     for _ in 0..20 {
@@ -74,7 +73,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
             .await;
         }
         fold(&cluster).await;
-        // In time on the master, and long after it on the target.
+        // The master runs these commands before the keys expire. The target runs them long afterwards.
         run(
             &mut client,
             "INCR cnt|PERSIST cnt|SELECT 3|APPEND elsewhere w|SELECT 0",
@@ -102,7 +101,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
             );
         }
 
-        // What can't read the base is told so, and nothing is written to it (H24).
+        // If the target can't read the base, the replay reports that and writes nothing to it (H24).
         if name.starts_with("valkey") {
             let feed = Feed::new(&cluster, Server::start(&[]).await);
             let (content, log) = feed.run(&["--until-tail"]).await;
@@ -135,7 +134,7 @@ async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_
         "{log}"
     );
 
-    // 20 commands a second: it is killed in the midst of the base.
+    // At 20 commands per second, the kill happens while the replay loads the base.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     let slowly = ["--max-commands-per-second", "20"];
     let replay = feed.start(&slowly);
@@ -150,7 +149,7 @@ async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_
     let (content, log) = feed.run(&["--let-go"]).await;
     assert!(!content && log.contains("a part of the journal's base"), "{log}");
 
-    // That base is gone when it goes on: what it holds of it goes too.
+    // That base is gone when the replay resumes, so the replay must remove the partly loaded data.
     run(&mut client, "DEL k7 s|FUNCTION FLUSH|SET new 1").await;
     fold(&cluster).await;
     let (content, log) = feed.run(&["--until-tail"]).await;

@@ -1,4 +1,4 @@
-//! Client mode: what a master tells its replicas in a form that no other client may use, and names and values that are no text.
+//! Client mode handles effects whose form a server accepts only from its master, and binary names and values.
 
 use crate::feed::{Feed, field_times};
 use redis::aio::MultiplexedConnection;
@@ -17,7 +17,7 @@ async fn cluster(server: &Path) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Streams that are trimmed in every way there is, node by node: what is left depends on the server's own nodes.
+/// Trims streams in every possible way. Approximate trimming removes whole nodes, so its result depends on the server's node layout.
 async fn trim(conn: &mut MultiplexedConnection) {
     run(conn, "CONFIG SET stream-node-max-entries 10").await;
     let mut pipe = redis::pipe();
@@ -46,7 +46,7 @@ async fn trim(conn: &mut MultiplexedConnection) {
     .await;
 }
 
-/// Keys, fields, members and values that are no UTF-8.
+/// Writes keys, fields, members and values that are not UTF-8.
 async fn write_bytes(conn: &mut MultiplexedConnection) {
     let (odd, other): (&[u8], &[u8]) = (b"\xff\xfe\0 \r\n", b"\xc3(");
     for args in [

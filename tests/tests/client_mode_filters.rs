@@ -1,5 +1,4 @@
-//! Client mode that leaves something out: what is in is as on the master, whatever commands it shares with the rest
-//! (docs/client-mode.md).
+//! With a filter in client mode, the included keys equal the master's, even if commands also touch excluded keys (docs/client-mode.md).
 
 use crate::feed::{Feed, KEY, let_short_times_end, write};
 use redoubt_tests::{
@@ -10,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// Of the keys that random commands write to. No key of these is made of others by them, but others are of these.
+/// The included key prefixes. The random commands never derive these keys from excluded keys, but they do the reverse.
 const IN: [&str; 5] = ["s", "t", "l", "h", "x"];
 
-/// With a replica, which a fold needs.
+/// Starts a cluster with a replica, which compaction needs.
 async fn cluster() -> DevCluster {
     let at_once = ["--repl-diskless-sync-delay", "0"].map(|arg| ("replica", arg.to_owned()));
     let options = Options {
@@ -23,7 +22,7 @@ async fn cluster() -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Removes all keys that are not among those.
+/// Removes all keys that the filter excludes.
 async fn leave_only_what_is_in(server: &Server) {
     let mut conn = server.connect().await;
     for db in 0..4 {
@@ -56,14 +55,14 @@ async fn the_keys_that_are_in_are_as_on_the_master() {
     only.push("--until-tail");
     let [first, late, all] = [
         Feed::new(&cluster, Server::start(&[]).await),
-        // Each make says by itself where keys are.
+        // Redis and Valkey each report the key positions of their own commands.
         Feed::new(
             &cluster,
             Server::start_debuggable(&stock("valkey-9.1.2"), &[]).await,
         ),
         Feed::new(&cluster, Server::start(&[]).await),
     ];
-    // One has the stream from its first byte on, the other one from a base on.
+    // One target gets the stream from its first byte, and the other starts from a base.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (content, log) = first.run(&only).await;
     assert!(content && !log.contains("journal's base"), "{log}");
@@ -80,7 +79,7 @@ async fn the_keys_that_are_in_are_as_on_the_master() {
         let (content, log) = feed.run(&["--let-go"]).await;
         assert!(content, "{log}");
         run(&mut feed.server.connect().await, &format!("DEL {KEY}")).await;
-        // Functions are dumped in another version by another make.
+        // Redis and Valkey dump functions in different format versions.
         let (mut one, mut other) = (all.server.connect().await, feed.server.connect().await);
         let found = differences_but_in_time(&mut one, &mut other).await.unwrap();
         assert!(found.is_empty(), "{found:#?}");

@@ -1,5 +1,5 @@
-//! The command line, as somebody meets it who does not know it yet: wrong addresses, a wrong cluster, nodes that are none yet. Each is told what
-//! is wrong, once, and scripts see it by the exit code.
+//! Tests a new user's mistakes on the command line: wrong addresses, a wrong cluster, and nodes that are not bootstrapped. Each error is
+//! explained once, and scripts can detect it by the exit code.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -41,7 +41,7 @@ impl Node {
         node
     }
 
-    /// Makes it a cluster of its own; returns the id.
+    /// Bootstraps a cluster of this one node and returns its id.
     async fn bootstrap(&self) -> String {
         let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &self.address]).await;
         assert_eq!(code, 0, "{out}{err}");
@@ -66,7 +66,7 @@ impl Node {
     }
 }
 
-/// Every part of a sentence stands in it once. JSON has none.
+/// Asserts that no line repeats a clause. Skips lines of JSON.
 fn assert_says_nothing_twice(text: &str) {
     for line in text.lines().filter(|line| !line.starts_with('{')) {
         let parts: Vec<&str> = line
@@ -80,7 +80,7 @@ fn assert_says_nothing_twice(text: &str) {
     }
 }
 
-/// Runs a command that must fail with `code`, and say all of `said` on stderr.
+/// Runs a command that must exit with `code` and print all of `said` to stderr. Returns its stdout.
 async fn fails(code: i32, args: &[&str], said: &[&str]) -> String {
     let (ended, out, err) = redoubt(args).await;
     assert_eq!(ended, code, "{args:?}: {out}{err}");

@@ -1,4 +1,5 @@
-//! One file for all programs of a host, as an operator has it: it is checked, says what holds, and is described whole in docs/configuration.md.
+//! One configuration file serves all programs of a host. The programs validate it and apply it, and docs/configuration.md describes every
+//! key.
 
 mod keys;
 
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Set to write the reference in docs/configuration.md anew.
+/// The variable that makes the test regenerate the reference in docs/configuration.md.
 const WRITE: &str = "REDOUBT_WRITE_DOCS";
 
 /// The programs, with their tables.
@@ -20,7 +21,7 @@ const PROGRAMS: [(&str, &str); 6] = [
     ("redoubt", "cli"),
 ];
 
-/// Runs a program to its end; returns its exit code, and all that it said.
+/// Runs a program until it exits. Returns its exit code and all its output.
 pub(crate) async fn run(program: &str, args: &[&str], variables: &[(&str, &str)]) -> (i32, String) {
     let mut command = Command::new(binary(program));
     command.args(args).envs(variables.iter().copied());
@@ -45,7 +46,7 @@ fn written(dir: &tempfile::TempDir, text: &str) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// The keys that are commented out, and what they are set to.
+/// Uncomments the keys of a sample file.
 fn without_hashes(sample: &str) -> String {
     let line = |line: &str| {
         let key = line
@@ -86,7 +87,7 @@ async fn the_reference_is_what_the_programs_print() {
     for (program, table) in PROGRAMS {
         let sample = sample(program).await;
         let at = sample.find(&format!("\n[{table}]\n")).expect("its table");
-        // Of the programs, redoubt-replay has all keys that are shared.
+        // Only one program is needed here, since redoubt-replay has all shared keys.
         if program == "redoubt-replay" {
             let shared = sample.find("\n# For all programs").expect("keys that are shared");
             reference.insert_str(0, sample[shared..at].trim_start());
@@ -141,7 +142,7 @@ async fn one_file_serves_a_node_its_bootstrap_and_whoever_asks() {
 #[tokio::test]
 async fn a_flag_wins_over_a_variable_and_a_variable_over_the_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    // Where nobody listens: what can't be reached is told.
+    // Nothing listens on these addresses, so the error shows which one was used.
     let (of_file, of_variable, of_flag) = (free_address(), free_address(), free_address());
     let text = format!("endpoints = '{of_file}'\n[proxy]\nlease-ms = '1s'\n[cli]\noutput = 'json'");
     let file = written(&dir, &text);
@@ -159,13 +160,13 @@ async fn a_flag_wins_over_a_variable_and_a_variable_over_the_file() {
         said.contains("/nonexistent") && !said.contains("cannot be used"),
         "{said}"
     );
-    // Variables that no flag declares itself.
+    // These variables work although no flag declares them.
     let bad = [("REDOUBT_PROXY_LEASE_MS", "1h"), file];
     let (code, said) = run("redoubt-proxy", &["--check-config"], &bad).await;
     assert!(code == 2 && said.contains("3600000 is not in"), "{said}");
     let (code, said) = run("redoubt-proxy", &["--check-config", "--lease-ms", "2s"], &bad).await;
     assert_eq!(code, 0, "{said}");
-    // One that is set to nothing counts as not set.
+    // An empty variable counts as unset.
     let nothing = [("REDOUBT_PROXY_LEASE_MS", ""), ("REDOUBT_TLS_LISTEN", ""), file];
     let (code, said) = run("redoubt-proxy", &["--check-config"], &nothing).await;
     assert_eq!(code, 0, "{said}");
@@ -206,7 +207,7 @@ async fn a_file_and_variables_complete_each_other() {
     ];
     let (_, said) = run("redoubt", &["status"], &variables).await;
     assert!(said.contains("missing-ca.pem: No such file"), "{said}");
-    // A shared token is no mistake for a service without metrics.
+    // A service without metrics accepts a shared metrics token.
     let (code, said) = run("redoubt-proxy", &["--check-config"], &variables).await;
     assert_eq!(code, 0, "{said}");
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use site::{CELLS, HOSTS, NODES, STORE, Site};
 use std::collections::BTreeSet;
 
-/// An application. It adds numbers to a set, through both cells in turn, and notes those that were acknowledged.
+/// An application that adds numbers to a set, through both cells in turn, and records the acknowledged numbers.
 const WRITER: &str = r#"
 n=0
 while sleep 0.02; do
@@ -40,7 +40,7 @@ async fn five_clean_hosts_are_set_up_backed_up_restored_and_upgraded_by_the_page
     page.assert_nothing_left();
 }
 
-/// The elements of a JSON array; none if it is missing.
+/// Returns the elements of a JSON array, or none if it is missing.
 fn each(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
@@ -60,7 +60,7 @@ async fn whole(site: &Site) -> Value {
     site.shows("status", "a whole cluster", is_whole).await
 }
 
-/// Returns the block that bootstraps.
+/// Installs and starts the cluster. Returns the block that bootstraps it.
 async fn set_up(site: &Site, page: &mut Page) -> Block {
     let [install] = page.take("1. Install");
     for (name, n) in HOSTS.iter().zip(1..) {
@@ -112,7 +112,7 @@ async fn back_up(site: &Site, page: &mut Page) {
         .map(|block| block.with("my-bucket", "archive"));
     let stand_in = format!("http://{STORE}\nAWS_ALLOW_HTTP=true");
     site.follow(&configure.with("https://s3.us-east-1.amazonaws.com", &stand_in));
-    // One key is in the base, and this one only in the stream behind it.
+    // One key is in the base, and this key is only in the stream after it.
     assert_eq!(site.host("a").run("redis-cli set later too"), "OK");
     let tail = whole(site).await["tail"].as_u64();
     site.shows("status", "an archive up to the tail", |status| {

@@ -1,4 +1,4 @@
-//! A cluster under load and clients of its journal's nodes, for tests that ask them wrongly.
+//! A cluster under load and gRPC clients of its journal nodes, for tests that send invalid requests.
 #![allow(
     unreachable_pub,
     dead_code,
@@ -21,11 +21,11 @@ pub const OTHER_ID: &str = "0123456789abcdef0123456789abcdef01234567";
 pub const OTHER_CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 pub const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\nevil!\r\n$1\r\nv\r\n";
 
-/// What a process may take beyond what it took under the same load alone: a few of the largest messages at once
-/// (16 MB each), which are taken in before they are judged, and the log's own memory of what was proposed.
+/// How much a process may grow beyond its size under the load alone. This covers a few of the largest messages (16 MB each), which a node
+/// receives before it checks them, and the proposals that the log keeps in memory.
 const GROWN_MAX: u64 = 160 << 20;
 
-/// A cluster in its second epoch at least, and clients of two of its nodes.
+/// A cluster in its second epoch or later, with clients of the leader and of one follower.
 pub struct Asked {
     pub abused: Abused,
     pub leader: JournalClient<Channel>,
@@ -63,7 +63,7 @@ impl Asked {
         journal.describe(SOON).await.expect("the journal answers")
     }
 
-    /// An append in which everything is right at this moment, but that nobody may make.
+    /// Returns an append whose fields are all valid at this moment. Tests must spoil it before they send it.
     pub async fn right(&self) -> v1::AppendRequest {
         let d = self.described().await;
         v1::AppendRequest {
@@ -82,13 +82,13 @@ impl Asked {
         }
     }
 
-    /// Nobody noticed, and what was refused is not there.
+    /// Asserts that the cluster is unaffected and that no refused write was stored.
     pub async fn unhurt(self) {
         self.abused.unhurt(&["evil!"]).await;
     }
 }
 
-/// A refusal for this reason, in words.
+/// Asserts that a request was refused for `reason`, with a message.
 pub fn assert_refused(what: &str, refused: Option<&v1::Refusal>, reason: Reason) {
     let refused = refused.unwrap_or_else(|| panic!("{what} was not refused"));
     let got = refused.reason();
@@ -97,7 +97,7 @@ pub fn assert_refused(what: &str, refused: Option<&v1::Refusal>, reason: Reason)
     println!("{what}: {}", refused.message);
 }
 
-/// Sends appends on one stream; returns the answers.
+/// Sends appends on one stream and returns the responses.
 pub async fn append(
     journal: &mut JournalClient<Channel>,
     requests: Vec<v1::AppendRequest>,
@@ -126,7 +126,7 @@ pub fn refusal_of(answer: &v1::AppendResponse) -> Option<&v1::Refusal> {
     }
 }
 
-/// An append that is right but for what `spoil` does to it.
+/// Sends a valid append after `spoil` has changed it, and returns the response.
 pub async fn spoiled(asked: &mut Asked, spoil: impl Fn(&mut v1::AppendRequest)) -> v1::AppendResponse {
     let mut request = asked.right().await;
     spoil(&mut request);

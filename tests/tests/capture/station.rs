@@ -28,7 +28,7 @@ const TERMS: LeaseTerms = LeaseTerms {
     renew_every: Duration::from_millis(750),
 };
 
-/// One command of each kind that matters for framing: plain, large, transactions, scripts, other databases.
+/// Runs one command of each kind that affects framing: plain, large, transaction, script and another database.
 pub(crate) async fn effects_of(control: &mut Control, round: usize) {
     let n = round.to_string();
     let large = vec![b'v'; 1 + (round * 7919) % 100_000];
@@ -53,7 +53,7 @@ pub(crate) async fn effects_of(control: &mut Control, round: usize) {
     }
 }
 
-/// Everything of the server's history from where it stands now.
+/// Returns a target for the server's stream from its current offset.
 pub(crate) async fn target(env: &Env, server: &Server) -> Target {
     let info = server.control(env).await.call(&[b"INFO"], SOON).await.unwrap();
     let text = info.as_bytes().unwrap();
@@ -82,7 +82,7 @@ pub(crate) struct Station {
 }
 
 impl Station {
-    /// A server that has written nothing yet, and its session at the journal's beginning.
+    /// Starts an empty server, and a session at the journal's beginning.
     pub(crate) async fn new() -> Self {
         let env = Env::real();
         let server = Server::start(&env).await;
@@ -127,22 +127,22 @@ impl Station {
         }
     }
 
-    /// Asks capture to end in order.
+    /// Asks capture to stop cleanly.
     pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Why the session ended; it has to.
+    /// Waits for the session to end and returns the reason.
     pub(crate) async fn ended(&mut self) -> EndReason {
         self.env.timeout(SOON, &mut self.capture).await.unwrap().unwrap()
     }
 
-    /// The server's offset.
+    /// Returns the server's offset.
     pub(crate) async fn offset(&self) -> Offset {
         self.server.offset(&self.env).await
     }
 
-    /// What the server believes that capture holds.
+    /// Returns the offset that capture has acknowledged to the server.
     pub(crate) async fn acked_offset(&self) -> Option<Offset> {
         let info = self.server.replication_info(&self.env).await;
         // slave0:ip=127.0.0.1,port=7000,state=online,offset=14,lag=0
@@ -156,7 +156,7 @@ impl Station {
         self.until(async || self.session.hold.committed() >= end).await;
     }
 
-    /// Waits until the server knows that capture holds everything before `end`.
+    /// Waits until the server has capture's acknowledgement of everything before `end`.
     pub(crate) async fn acked(&self, end: Offset) {
         self.until(async || self.acked_offset().await >= Some(end)).await;
     }
@@ -178,7 +178,7 @@ impl Station {
         }
     }
 
-    /// The journal's bytes from the session's beginning to `end`.
+    /// Returns the journal's bytes from the session's beginning to `end`.
     pub(crate) async fn journal_bytes(&self, end: Offset) -> BytesMut {
         let wanted = end.since(self.target.from).unwrap() as usize;
         let (mut tail, mut bytes) = (self.client.tail(self.target.from, false), BytesMut::new());
@@ -208,7 +208,7 @@ fn node(address: &str, dir: &TempDir) -> Program {
     Program::start("redoubt-journal", &args, &dir.path().join("journal.log"))
 }
 
-/// Epoch, records and lease of a session that begins at the target.
+/// Acquires an epoch, writes its records and starts the lease, for a session that begins at `target`.
 async fn session(env: &Env, client: &Client, target: &Target) -> (Arc<Session>, Append, DoubleBuffer) {
     let holder = HolderId::new(env.random_nonzero()).unwrap();
     let grant = client

@@ -1,4 +1,4 @@
-//! Which reply answers which command, found by the plain server's own replies.
+//! Matches replies to commands, using the plain server's replies as the guide.
 
 use super::frame::Frame;
 use super::generate::{Sent, State};
@@ -10,11 +10,11 @@ use std::collections::{BTreeSet, VecDeque};
 #[derive(Default)]
 pub(crate) struct Aligned {
     waiting: VecDeque<Sent>,
-    /// How many channels of the first of them were confirmed.
+    /// The number of confirmed channels of the first waiting command.
     confirmed: usize,
     in_multi: bool,
     queued: Vec<Sent>,
-    /// What it listens to: which kind of subscription, and the channel or pattern.
+    /// The connection's subscriptions: the kind, and the channel or pattern.
     subscriptions: BTreeSet<(u8, Vec<u8>)>,
     sentinels: usize,
 }
@@ -27,7 +27,7 @@ impl Aligned {
         }
     }
 
-    /// The sentinel whose turn it is on this connection.
+    /// Returns the next sentinel command for this connection.
     pub(crate) fn next_sentinel(&mut self) -> &'static str {
         self.sentinels += 1;
         if self.sentinels.is_multiple_of(2) {
@@ -41,10 +41,10 @@ impl Aligned {
         self.waiting.extend(commands);
     }
 
-    /// Compares what came from both sides.
+    /// Compares the frames from both sides.
     ///
     /// # Errors
-    /// What differs.
+    /// When the frames differ.
     pub(crate) fn compare(
         &mut self,
         plain: &[Frame],
@@ -76,7 +76,7 @@ impl Aligned {
         }
     }
 
-    /// The command that a frame answers; none for a push.
+    /// Returns the command that a frame answers, or `None` for a push.
     fn answered(&mut self, frame: &Frame) -> Option<Sent> {
         let word = frame.items().first().map(Frame::bytes).unwrap_or_default();
         let pushed = matches!(frame.kind(), b'>' | b'*');
@@ -91,7 +91,7 @@ impl Aligned {
             self.drop_silent();
             if self.waiting.front().is_some_and(|s| s.name.as_bytes() == word) {
                 self.confirmed += 1;
-                // Who leaves all is told of each, or once that there was none.
+                // Unsubscribing from all channels yields one confirmation per channel, or a single one if there was no channel.
                 let channels = self.waiting[0].args.len() - 1;
                 let left_all = channels == 0 && of_kind == 0;
                 if left_all || channels == self.confirmed {
@@ -105,7 +105,7 @@ impl Aligned {
         self.waiting.pop_front()
     }
 
-    /// Takes note of a confirmation: how many subscriptions of its kind there are now.
+    /// Records a confirmation. Returns the new number of subscriptions of its kind.
     fn subscribe(&mut self, word: &[u8], frame: &Frame) -> usize {
         let kind = match word {
             b"psubscribe" | b"punsubscribe" => b'p',
@@ -155,18 +155,18 @@ impl Aligned {
                     .zip(&self.queued)
                     .all(|((a, b), sent)| rules::alike(a, b, rule(sent)))
         } else {
-            // A queued command's answer is not its own.
+            // The command's rule does not apply to the reply `QUEUED`.
             let alike = if a.says("QUEUED") { Alike::Same } else { rule(sent) };
             rules::alike(a, b, alike)
         };
         if same { Ok(()) } else { Err(()) }
     }
 
-    /// What a reply says about the connection.
+    /// Updates the connection's state from a reply.
     fn follow(&mut self, frame: &Frame, sent: Sent) {
         match sent.name.as_str() {
             "multi" if frame.says("OK") => self.in_multi = true,
-            // One that is written wrong discards what was queued.
+            // A malformed EXEC discards the queued commands.
             "exec" if frame.bytes().starts_with(b"EXECABORT") => self.end_multi(),
             "exec" if sent.args.len() == 1 && !frame.bytes().starts_with(b"ERR") => self.end_multi(),
             "discard" if frame.says("OK") => self.end_multi(),
@@ -185,11 +185,11 @@ impl Aligned {
     }
 }
 
-/// Whether what answers no command, or leaves all channels, is the same.
+/// Whether two pushes, or two confirmations of unsubscribing from all channels, are equivalent.
 fn pushed_alike(a: &Frame, b: &Frame) -> bool {
-    // Which names a connection by its id.
+    // This push contains a connection id, which differs between the servers.
     let broken = |f: &Frame| f.items().len() == 2 && f.items()[0].says("tracking-redir-broken");
-    // Who leaves all channels leaves them in the order of a hash table.
+    // Unsubscribing from all channels confirms them in hash table order.
     let left = |f: &Frame| {
         let [word, channel, rest] = f.items() else {
             return None;
@@ -200,8 +200,10 @@ fn pushed_alike(a: &Frame, b: &Frame) -> bool {
     a == b || (broken(a) && broken(b)) || (left(a).is_some() && left(a) == left(b))
 }
 
-/// A message comes once for each of its subscriber's patterns that it matches, in the order of a hash table. A flush is announced once for
-/// each client that redirects its invalidations here, with the null of that client's protocol, in the order of the server's connections.
+/// Sorts the frames whose order may differ between servers.
+///
+/// A message arrives once for each matching pattern of its subscriber, in hash table order. A flush is announced once for each client that
+/// redirects its invalidations here, in the order of the server's connections. Each announcement uses the null of that client's protocol.
 fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
     let mut frames = frames.to_vec();
     let same = |a: &Frame, b: &Frame| (is_pattern(a) && is_pattern(b)) || (is_flush(a) && is_flush(b));
@@ -209,7 +211,7 @@ fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
     frames
 }
 
-/// An invalidation that names no keys.
+/// Whether the frame is an invalidation that names no keys.
 fn is_flush(frame: &Frame) -> bool {
     matches!(frame.items(), [word, keys] if frame.kind() == b'>' && word.says("invalidate") && keys.items().is_empty())
 }
@@ -218,7 +220,7 @@ fn is_pattern(frame: &Frame) -> bool {
     frame.items().first().is_some_and(|word| word.says("pmessage"))
 }
 
-/// The rule of a command as it is written.
+/// Returns the comparison rule for a command with these arguments.
 fn rule(sent: &Sent) -> Alike {
     let digest = sent
         .args
@@ -226,7 +228,7 @@ fn rule(sent: &Sent) -> Alike {
         .is_some_and(|a| a.to_ascii_lowercase().starts_with(b"digest"));
     match rules::of(&sent.name).0 {
         Alike::Type if sent.name == "debug" && digest => Alike::Same,
-        // From its middle, a scan shows whatever the hash table has there.
+        // With a nonzero cursor, the result of a scan depends on the hash table's layout.
         Alike::Scan
             if sent
                 .args

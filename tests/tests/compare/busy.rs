@@ -1,5 +1,5 @@
-//! What clients are told while a script keeps the server busy: each of the server's commands, said to a plain server and through the
-//! proxy by clients that have just come.
+//! Compares replies while a script keeps the server busy. A new client sends each of the server's commands to a plain server and through
+//! the proxy.
 
 use super::rules;
 use redoubt_tests::Raw;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// What is not said: it would end the script, or the server, or is answered by neither. The last two are told to new clients as `-BUSY`
-/// (docs/semantics.md).
+/// The commands that are not sent. They would end the script or the server, or get no reply from either side. The proxy answers the last
+/// two with `-BUSY` for new clients (docs/semantics.md).
 const UNSAID: [&str; 6] = [
     "script|kill",
     "function|kill",
@@ -18,7 +18,7 @@ const UNSAID: [&str; 6] = [
     "watch",
 ];
 
-/// The commands in the answer to `COMMAND INFO`, and with how many words each is whole.
+/// Returns the commands in a `COMMAND INFO` reply, each with its minimum number of words.
 pub(crate) fn whole(info: &redis::Value) -> Vec<(String, usize)> {
     let redis::Value::Array(commands) = info else {
         return Vec::new();
@@ -39,7 +39,7 @@ pub(crate) fn whole(info: &redis::Value) -> Vec<(String, usize)> {
     all
 }
 
-/// Has a script run for ever, begun through `port` at the server that listens on `server`.
+/// Starts an endless script through `port`, and waits until the server on port `server` is busy.
 async fn begin(port: u16, server: u16) -> Raw {
     let mut direct = Raw::connect(server).await;
     direct
@@ -57,10 +57,10 @@ async fn begin(port: u16, server: u16) -> Raw {
     }
 }
 
-/// Says all `commands` to the plain server at `plain`, and through `proxy` to the one at `master`. Returns how many.
+/// Sends all `commands` to the plain server at `plain`, and through `proxy` to the server at `master`. Returns how many it sent.
 ///
 /// # Panics
-/// When an answer differs.
+/// When the replies differ.
 pub(crate) async fn compare(commands: &[(String, usize)], plain: u16, (proxy, master): (u16, u16)) -> usize {
     let scripts = [begin(plain, plain).await, begin(proxy, master).await];
     let mut count = 0;
@@ -82,7 +82,7 @@ pub(crate) async fn compare(commands: &[(String, usize)], plain: u16, (proxy, ma
             client.send(&args).await;
             let answer = client.read(SOON).await;
             let answer = answer.unwrap_or_else(|| panic!("{name} is not answered at port {port}"));
-            // HELLO tells the connection's id.
+            // The reply to HELLO contains the connection's id.
             let len = if name == "hello" { 1 } else { answer.len() };
             answers.push(String::from_utf8_lossy(&answer[..len]).into_owned());
         }

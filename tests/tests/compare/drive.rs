@@ -1,8 +1,7 @@
-//! Sends one program to two servers, and compares what comes back.
+//! Sends one program to two servers, and compares their replies.
 //!
-//! Commands of different connections never run at once: a step is over when all of its replies have come, or its
-//! client is seen to be blocked, on both sides. What the plain server answered tells how much is to come from the
-//! other.
+//! Commands of different connections never run concurrently. A step ends when, on both sides, all its replies have arrived or its client is
+//! blocked. The plain server's replies determine how many to expect from the proxy.
 
 use super::align::Aligned;
 use super::frame::{self, Frame};
@@ -12,7 +11,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// How long the other side may take for what the plain server has answered.
+/// How long the proxy may take for replies that the plain server has sent.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One connection to one server.
@@ -20,7 +19,7 @@ struct Line {
     stream: TcpStream,
     came: Vec<u8>,
     ended: bool,
-    /// The server's own id for it.
+    /// The server's id for this connection.
     id: u64,
 }
 
@@ -48,12 +47,12 @@ impl Line {
         self.frame(Instant::now() + PATIENCE).expect("an answer")
     }
 
-    /// What a server that has closed does not take is told by what it sent last.
+    /// Sends bytes and ignores errors. If the server has closed the connection, its last replies show that.
     fn send(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
 
-    /// Reads what comes within `wait`; whether something came.
+    /// Reads the bytes that arrive within `wait`. Returns whether bytes arrived or the connection closed.
     fn fill(&mut self, wait: Duration) -> bool {
         if self.ended {
             return false;
@@ -72,7 +71,7 @@ impl Line {
         true
     }
 
-    /// The next frame, if all of it comes before `end`.
+    /// Returns the next frame, if all of it arrives before `end`.
     fn frame(&mut self, end: Instant) -> Option<Frame> {
         loop {
             if let Some((frame, len)) = (!self.came.is_empty())
@@ -90,7 +89,7 @@ impl Line {
         }
     }
 
-    /// All frames that have come.
+    /// Returns all complete frames received so far.
     fn frames(&mut self) -> Vec<Frame> {
         let (mut frames, mut at) = (Vec::new(), 0);
         while at < self.came.len()
@@ -104,18 +103,18 @@ impl Line {
     }
 }
 
-/// One of the two sides: where commands are sent, and a connection straight to the server that executes them.
+/// One side of the comparison: its client connections, and a direct connection to the server that executes their commands.
 struct Side {
     port: u16,
     lines: Vec<Line>,
     control: Line,
 }
 
-/// What a server says about one of its clients.
+/// A server's view of one of its clients.
 #[derive(Debug)]
 struct Seen {
     blocked: bool,
-    /// Its last command, if it has read everything.
+    /// The client's last command, if the server has processed all its input.
     last: Option<String>,
 }
 
@@ -128,7 +127,7 @@ impl Side {
         }
     }
 
-    /// `None` when the server has no such client any more.
+    /// Returns the server's view of a connection, or `None` if the server no longer has that client.
     fn look(&mut self, connection: usize) -> Option<Seen> {
         let id = self.lines[connection].id.to_string();
         let told = self.control.ask(&["CLIENT", "LIST", "ID", &id]);
@@ -150,7 +149,7 @@ impl Side {
         for sent in &step.commands {
             match sent.raw {
                 Some(raw) => bytes.extend_from_slice(raw.as_bytes()),
-                // Another command that the server refuses, in its place.
+                // Substitute a command that the plain server also refuses.
                 None if plain && sent.refused.is_some() => {
                     bytes.extend_from_slice(&array(&[b"REFUSED-BY-THE-PROXY".to_vec()]));
                 }
@@ -187,13 +186,13 @@ fn array(args: &[Vec<u8>]) -> Vec<u8> {
 enum Settled {
     /// Its last command, a sentinel, was answered.
     Answered,
-    /// It was executed without an answer that could be told from others: queued, or kept silent.
+    /// The sentinel was executed without a recognizable reply, because it was queued or its reply was suppressed.
     Executed,
     Blocked,
     Closed,
 }
 
-/// What is to come of a step.
+/// The sentinel command and token that end a step.
 #[derive(Clone, Debug, Default)]
 struct Due {
     token: String,
@@ -205,13 +204,13 @@ pub(crate) struct Both {
     plain: Side,
     proxied: Side,
     aligned: Vec<Aligned>,
-    /// Who is blocked, and what it still owes.
+    /// For each blocked connection, the sentinel that it still waits for.
     blocked: Vec<Option<Due>>,
     steps: u64,
 }
 
 impl Both {
-    /// Over a plain server, and over a proxy whose server can be asked directly as well.
+    /// Connects to a plain server, to a proxy, and directly to the proxy's server.
     pub(crate) fn open(plain: u16, proxy: u16, master: u16) -> Both {
         Both {
             plain: Side::open(plain, plain),
@@ -222,7 +221,7 @@ impl Both {
         }
     }
 
-    /// Has both sides answer, and returns the plain server's answer.
+    /// Sends a command to both sides, and returns the plain server's reply.
     pub(crate) fn ask(&mut self, args: &[Vec<u8>]) -> Frame {
         self.proxied.lines[0].ask_bytes(args);
         self.plain.lines[0].ask_bytes(args)
@@ -236,7 +235,7 @@ impl Both {
         self.blocked[connection].is_none()
     }
 
-    /// Who is blocked.
+    /// Returns the blocked connections.
     pub(crate) fn blocked(&self) -> Vec<usize> {
         (0..CONNECTIONS).filter(|c| self.blocked[*c].is_some()).collect()
     }
@@ -244,13 +243,13 @@ impl Both {
     /// Runs one step on both sides.
     ///
     /// # Errors
-    /// What differed.
+    /// When the sides differ.
     pub(crate) fn run(&mut self, step: Step, covered: &mut super::table::Covered) -> Result<(), String> {
         let c = step.connection;
         self.steps += 1;
         let token = format!("token-{}-{c}", self.steps);
 
-        // Two in turn: a server tells of a client's last command, and that must not be the one of the step before.
+        // Two sentinels alternate. The server reports a client's last command, which must differ from the previous step's sentinel.
         let sentinel = self.aligned[c].next_sentinel();
         for (side, plain) in [(&mut self.plain, true), (&mut self.proxied, false)] {
             let bytes = side.encode(&step, plain, &[sentinel, &token]);
@@ -268,7 +267,7 @@ impl Both {
             if due.is_none() && !kills {
                 continue;
             }
-            // Those that went on, and those that are no more.
+            // Settle the connections that were unblocked or closed.
             let seen = self.plain.look(other);
             if seen.as_ref().is_none_or(|seen| due.is_some() && !seen.blocked) {
                 self.blocked[other] = None;
@@ -314,7 +313,7 @@ impl Both {
         Ok(())
     }
 
-    /// Waits until the proxy's server is as far as the plain one.
+    /// Waits until the proxy's server has caught up with the plain server.
     fn await_master(&mut self, c: usize, settled: Settled, due: &Due, end: Instant) -> Result<(), String> {
         loop {
             let there = match self.proxied.look(c) {
@@ -338,7 +337,7 @@ impl Both {
     }
 }
 
-/// Waits until the plain server has executed all that it can of what connection `c` sent.
+/// Waits until the plain server has executed as much of connection `c`'s input as it can.
 fn settled(plain: &mut Side, c: usize, due: &Due, wait_through: bool) -> Result<Settled, String> {
     let (end, last) = (Instant::now() + PATIENCE, format!("{}\r\n", due.token));
     loop {
@@ -363,7 +362,7 @@ fn settled(plain: &mut Side, c: usize, due: &Due, wait_through: bool) -> Result<
             Some(seen) => (seen.last.as_deref() == Some(due.sentinel)).then_some(Settled::Executed),
         };
         if let Some(settled) = settled {
-            // The server has written everything of the round before by the time that it answers again.
+            // By the time the server answers again, it has written all replies of its previous loop iteration.
             plain.look(c);
             while plain.lines[c].fill(Duration::from_micros(100)) {}
             match plain.lines[c].came.ends_with(last.as_bytes()) {

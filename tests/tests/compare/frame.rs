@@ -1,4 +1,4 @@
-//! Replies as trees that keep every byte of what they mean: a reader of its own, not the product's.
+//! Parses replies into trees without losing any content. This parser is independent of Redoubt's.
 
 /// One reply or push.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,12 +20,12 @@ impl Frame {
         matches!(self.kind(), b'-' | b'!')
     }
 
-    /// Whether it is a line of this very text.
+    /// Whether the frame's content is exactly `text`.
     pub(crate) fn says(&self, text: &str) -> bool {
         self.bytes() == text.as_bytes()
     }
 
-    /// A leaf's content; empty for a null and for what has elements.
+    /// Returns a leaf's content. It is empty for a null and for an aggregate.
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Frame::Leaf(_, Some(bytes)) => bytes,
@@ -44,13 +44,13 @@ impl Frame {
         }
     }
 
-    /// Whether it is a published message, in RESP3.
+    /// Whether the frame is a published message in RESP3.
     pub(crate) fn is_message(&self) -> bool {
         let word = self.items().first().map(Frame::bytes).unwrap_or_default();
         self.kind() == b'>' && [&b"message"[..], b"pmessage", b"smessage"].contains(&word)
     }
 
-    /// For people, cut short.
+    /// Formats the frame for display, and truncates long output.
     pub(crate) fn show(&self) -> String {
         let whole = self.describe();
         match whole.char_indices().nth(1500) {
@@ -71,7 +71,7 @@ impl Frame {
     }
 }
 
-/// The first frame of `bytes` and its length; `None` while it is incomplete.
+/// Returns the first frame of `bytes` and its length, or `None` while it is incomplete.
 pub(crate) fn parse(bytes: &[u8]) -> Option<(Frame, usize)> {
     let end = bytes.windows(2).position(|w| w == b"\r\n")?;
     let (kind, line) = (bytes[0], &bytes[1..end]);

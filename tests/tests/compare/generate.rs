@@ -1,4 +1,4 @@
-//! Programs: which command comes next on which connection, with which arguments.
+//! Generates programs: the next command, its arguments and its connection.
 
 use super::grammar::{Argument, Command, Kind};
 use super::rules;
@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 /// One command as it is sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
-    /// Which of the server's commands it is; empty for bytes that are no command.
+    /// The command's name in the server's table. It is empty for malformed input.
     pub(crate) name: String,
     pub(crate) args: Vec<Vec<u8>>,
-    /// How the proxy names it where it refuses it.
+    /// The name that the proxy's error uses for it, if the proxy refuses it.
     pub(crate) refused: Option<&'static str>,
-    /// Whether its reply is kept back by CLIENT REPLY.
+    /// Whether CLIENT REPLY suppresses its reply.
     pub(crate) silent: bool,
-    /// Bytes that are no command, in the place of one.
+    /// Malformed bytes to send instead of a command.
     pub(crate) raw: Option<&'static str>,
-    /// As a line of text instead of an array.
+    /// Whether it is sent as an inline command instead of an array.
     pub(crate) inline: bool,
-    /// Only ends a step: not counted.
+    /// Whether it only marks the end of a step. Such a command is not counted.
     pub(crate) sentinel: bool,
 }
 
@@ -37,7 +37,7 @@ impl Sent {
         }
     }
 
-    /// For people.
+    /// Formats the command for display.
     pub(crate) fn show(&self) -> String {
         let args: Vec<String> = self
             .args
@@ -47,7 +47,7 @@ impl Sent {
         args.join(" ")
     }
 
-    /// A command that is written out.
+    /// Builds a command from literal words.
     pub(crate) fn of(words: &[&str]) -> Sent {
         let args = words.iter().map(|w| w.as_bytes().to_vec()).collect();
         let words: Vec<String> = words.iter().map(|w| w.to_ascii_lowercase()).collect();
@@ -61,12 +61,13 @@ impl Sent {
 pub(crate) struct Step {
     pub(crate) connection: usize,
     pub(crate) commands: Vec<Sent>,
-    /// Whether what blocks ends by itself, and is waited for.
+    /// Whether the step waits for a blocking command to time out.
     pub(crate) wait_through: bool,
 }
 
 impl Step {
-    /// Lets a blocked connection go, by one that would not queue that: the first connection's `state`.
+    /// Unblocks `blocked` from the first connection, whose state is `state`. Discards an open transaction first, since it would queue the
+    /// command.
     pub(crate) fn unblock(blocked: usize, state: State) -> Step {
         let args = vec![b"CLIENT".to_vec(), b"UNBLOCK".to_vec(), special::id_of(blocked)];
         let mut commands = vec![Sent::new("client|unblock", args)];
@@ -82,7 +83,7 @@ impl Step {
 }
 
 impl Generator {
-    /// One client ends another, itself, nobody, or all that subscribe.
+    /// Returns a `CLIENT KILL` of another client, the sender, no client, or all subscribers.
     pub(crate) fn kill(&mut self) -> Step {
         let mut args: Vec<Vec<u8>> = ["CLIENT", "KILL"].map(|w| w.as_bytes().to_vec()).into();
         let mut say = |words: &str| args.extend(words.split(' ').map(|w| w.as_bytes().to_vec()));
@@ -107,20 +108,19 @@ impl Generator {
     }
 }
 
-/// What of a connection's state decides what is sent.
+/// The part of a connection's state that affects which commands are sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct State {
     pub(crate) in_multi: bool,
     pub(crate) subscribed: bool,
 }
 
-/// Connections by what they do: the first two never leave their requests unanswered, the next two subscribe, the
-/// others also block.
+/// The number of connections. The first two never leave a request unanswered, the next two also subscribe, and the rest also block.
 pub(crate) const CONNECTIONS: usize = 8;
 const SUBSCRIBERS: usize = 2;
 const BLOCKERS: usize = 4;
 
-/// What is no command: the server says so and closes.
+/// Malformed requests. The server replies with an error and closes the connection.
 const WRONG: &[&str] = &[
     "*x\r\n",
     "*1\r\n+oops\r\n",
@@ -129,15 +129,15 @@ const WRONG: &[&str] = &[
     "*1\r\n$-4\r\n",
 ];
 
-/// Draws programs.
+/// A generator of random programs.
 pub(crate) struct Generator {
     pub(crate) dice: Dice,
     pub(crate) learned: Learned,
-    /// With how often each is drawn.
+    /// The commands, each with its weight.
     commands: Vec<(Command, usize)>,
     weights: usize,
     numkeys: Option<usize>,
-    /// How many of each of two lists that belong together.
+    /// The common length of two argument lists that belong together.
     together: Option<usize>,
     entries: u64,
 }
@@ -163,7 +163,7 @@ impl Generator {
         }
     }
 
-    /// Names of all commands that are sent.
+    /// Returns the names of all commands that are sent, and whether each has subcommands.
     pub(crate) fn names(&self) -> BTreeMap<String, bool> {
         self.commands
             .iter()
@@ -171,7 +171,7 @@ impl Generator {
             .collect()
     }
 
-    /// What one of the connections that `may_send` sends next.
+    /// Returns the next step, for a connection that `may_send` allows.
     pub(crate) fn step(&mut self, states: &[State], may_send: impl Fn(usize) -> bool) -> Step {
         let connection = loop {
             let c = if self.dice.percent(50) {
@@ -189,7 +189,7 @@ impl Generator {
             wait_through: false,
         };
         let mut state = states[connection];
-        // Who subscribed under RESP2 hears little else than that it can't do this.
+        // A RESP2 subscriber gets an error for most commands.
         if state.subscribed && self.dice.percent(50) {
             step.commands.push(Sent::of(&["RESET"]));
             state = State::default();
@@ -226,7 +226,7 @@ impl Generator {
         step
     }
 
-    /// Adds one random command; whether nothing may follow it.
+    /// Adds one random command. Returns whether it must be the step's last.
     fn add(&mut self, step: &mut Step, state: &mut State) -> bool {
         let command = self.draw(if state.in_multi { 0 } else { step.connection });
         let mut sent = self.write(&command);
@@ -264,7 +264,7 @@ impl Generator {
                 here
             });
             let (command, _) = found.expect("weights add up");
-            // Within a transaction neither: several confirmations of one command are not one reply.
+            // Don't subscribe in a transaction either, because one command can yield several confirmations.
             let subscribes = command.group == "pubsub" && command.name.ends_with("subscribe");
             if !(subscribes && connection < SUBSCRIBERS) {
                 return command.clone();
@@ -353,7 +353,7 @@ impl Generator {
         }
     }
 
-    /// Makes a command wrong. What blocks keeps its timeout.
+    /// Makes a command malformed. A blocking command loses all arguments, so it can't block with a wrong timeout.
     fn spoil(&mut self, command: &Command, args: &mut Vec<Vec<u8>>, words: usize) {
         if command.blocking {
             args.truncate(words);
@@ -368,7 +368,7 @@ impl Generator {
         }
     }
 
-    /// Makes a key anew, with something in it.
+    /// Adds commands that recreate a key with some data.
     fn make(&mut self, to: &mut Vec<Sent>) {
         let n = self.dice.roll(3);
         let key = |kind: &str| format!("{kind}:{n}");
@@ -413,7 +413,7 @@ impl Generator {
         };
         let is_key = |word: &str| word.len() == 1 && "slhezxgbpy".contains(word);
         let keyed = |words: &[&str]| -> Vec<String> {
-            // Only the first word that can be one is the key: elements look alike.
+            // Only the first match is the key, because elements can look like keys.
             let at = words.iter().position(|w| is_key(w)).expect("each has a key");
             let of = |(i, w): (usize, &&str)| if i == at { key(w) } else { (*w).to_owned() };
             words.iter().enumerate().map(of).collect()
@@ -432,7 +432,7 @@ impl Generator {
         }
     }
 
-    /// A whole transaction, perhaps over watched keys.
+    /// Adds a whole transaction, sometimes with a watched key.
     fn transaction(&mut self, to: &mut Vec<Sent>) {
         if self.dice.percent(50) {
             let key = values::key(&mut self.dice, "generic");
@@ -454,7 +454,7 @@ impl Generator {
         to.push(Sent::of(&[self.dice.one(&["EXEC", "EXEC", "EXEC", "DISCARD"])]));
     }
 
-    /// A pipeline of which some replies are kept back.
+    /// Adds a pipeline in which some replies are suppressed.
     fn without_replies(&mut self, step: &mut Step) {
         let off = self.dice.percent(50);
         step.commands
@@ -476,7 +476,7 @@ impl Generator {
     }
 }
 
-/// Adds a command, and what makes both servers' data the same again behind one that draws.
+/// Adds a command. After `SPOP`, which picks at random, it adds a `DEL` that makes both servers equal again.
 fn push(sent: Sent, to: &mut Vec<Sent>) {
     let drawn_from = (sent.name == "spop").then(|| sent.args.get(1).cloned()).flatten();
     to.push(sent);
@@ -485,7 +485,7 @@ fn push(sent: Sent, to: &mut Vec<Sent>) {
     }
 }
 
-/// How often a command is drawn, beside others.
+/// Returns a command's relative frequency.
 fn weight(command: &Command) -> usize {
     match command.name.as_str() {
         "flushall" | "flushdb" | "swapdb" | "function|flush" | "script|flush" | "save" | "quit" => 1,

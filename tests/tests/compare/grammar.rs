@@ -1,9 +1,9 @@
-//! What commands a server has, and how each may be written: read from its own COMMAND DOCS and COMMAND INFO.
+//! Reads a server's commands and their syntax from its COMMAND DOCS and COMMAND INFO.
 
 use redis::Value;
 use std::collections::BTreeMap;
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Key,
@@ -12,11 +12,11 @@ pub(crate) enum Kind {
     Double,
     Pattern,
     UnixTime,
-    /// Its token alone.
+    /// A keyword without a value.
     Token,
-    /// One of those within.
+    /// One of the inner arguments.
     OneOf,
-    /// All of those within.
+    /// All of the inner arguments.
     Block,
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct Argument {
     pub(crate) token: Option<String>,
     pub(crate) optional: bool,
     pub(crate) multiple: bool,
-    /// Whether the token is repeated with each.
+    /// Whether the token is repeated before each value.
     pub(crate) multiple_token: bool,
     pub(crate) inner: Vec<Argument>,
 }
@@ -36,17 +36,17 @@ pub(crate) struct Argument {
 /// One command, or subcommand.
 #[derive(Clone, Debug)]
 pub(crate) struct Command {
-    /// `config|get`.
+    /// The full name, such as `config|get`.
     pub(crate) name: String,
     pub(crate) group: String,
-    /// Whether the server may keep its client waiting.
+    /// Whether the command can block its client.
     pub(crate) blocking: bool,
-    /// Whether it has subcommands, and is nothing without one.
+    /// Whether the command requires a subcommand.
     pub(crate) container: bool,
     pub(crate) arguments: Vec<Argument>,
 }
 
-/// All commands of the server, by name.
+/// Returns all commands of the server, sorted by name.
 pub(crate) fn read(docs: &Value, info: &Value) -> Vec<Command> {
     let mut flags = BTreeMap::new();
     for entry in items(info) {

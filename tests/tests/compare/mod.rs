@@ -1,7 +1,7 @@
-//! The same random program on a plain server and through the proxy.
+//! Runs the same random program on a plain server and through the proxy.
 //!
-//! In the order of its path: what commands there are (`grammar`), what a program says (`values`, `special`,
-//! `generate`), how it is run (`drive`), and how the answers are compared (`frame`, `align`, `rules`, `table`).
+//! `grammar` lists the commands. `values`, `special` and `generate` build a program, and `drive` runs it. `frame`, `align`, `rules` and
+//! `table` compare the replies.
 
 mod align;
 pub(crate) mod busy;

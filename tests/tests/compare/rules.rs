@@ -1,39 +1,39 @@
-//! How alike two servers' replies to one command have to be, and which commands can't be compared at all.
+//! Defines how closely two servers' replies to a command must match, and which commands can't be compared.
 //!
-//! Everything is compared byte for byte, unless it is named here.
+//! Replies are compared byte for byte, unless this file names their command.
 
 use super::frame::Frame;
 
-/// How alike two replies must be that are not the same bytes.
+/// How closely two replies must match if their bytes differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Alike {
-    /// Not at all: they must be the same.
+    /// No difference is allowed.
     Same,
     /// The same elements, in any order: hash tables of two servers have different seeds.
     AnyOrder,
-    /// Of the same type, with as many elements.
+    /// The same type and number of elements.
     Shape,
-    /// Of the same type, with as many elements, all the way down.
+    /// The same type and number of elements, at every level.
     Outline,
-    /// Of the same type.
+    /// The same type.
     Type,
-    /// Times that differ by how long a request takes to come through.
+    /// Times that may differ by the duration of a request.
     Clock,
-    /// As [`Alike::Same`], but for what follows these names.
+    /// Like [`Alike::Same`], except for the values of these fields.
     Except(&'static [&'static str]),
-    /// A step of a scan: where it ended in one step on both servers, the same elements.
+    /// One step of a scan. If it completes the scan on both servers, the elements must be the same.
     Scan,
-    /// XPENDING's list, whose third column is how long ago.
+    /// XPENDING's list, except for the idle time in its third column.
     Pending,
-    /// Of the same type; where a subscriber may not do it, the error names what it became.
+    /// The same type. If a subscriber may not run the command, the error may name the command that the proxy substituted.
     Answered,
-    /// A payload of DUMP: in the order of a hash table.
+    /// A DUMP payload of the same length. Its content is in hash table order.
     Payload,
 }
 
 const XINFO: &[&str] = &["idle", "inactive", "seen-time", "active-time", "pending", "pel"];
 
-/// The rule of a command, and why it has one.
+/// Returns a command's rule and the reason for it.
 pub(crate) fn of(command: &str) -> (Alike, &'static str) {
     const ORDER: &str = "in any order: two servers' hash tables have different seeds";
     const RANDOM: &str = "type and number only: random by definition";
@@ -80,7 +80,7 @@ pub(crate) fn of(command: &str) -> (Alike, &'static str) {
         ),
         "hello" => (Alike::Except(&["id"]), "but for the connection's id"),
         "client|id" | "client|getredir" => (Alike::Type, OWN),
-        // Its own bookkeeping: behind a script's SET in a transaction it was 1 on one server and 2 on the other.
+        // The count is internal. After a script's SET in a transaction, it was 1 on one server and 2 on the other.
         "object|refcount" => (Alike::Type, OWN),
         "client|trackinginfo" => (Alike::Except(&["redirect"]), "but for the connection's id"),
         "role" => (
@@ -110,7 +110,7 @@ pub(crate) fn of(command: &str) -> (Alike, &'static str) {
     }
 }
 
-/// Why a command is not sent at all.
+/// Returns the reason why a command is never sent, if there is one.
 pub(crate) fn left_out(command: &str) -> Option<&'static str> {
     Some(match command {
         "monitor" => "its lines carry times",
@@ -125,7 +125,7 @@ pub(crate) fn left_out(command: &str) -> Option<&'static str> {
     })
 }
 
-/// Whether `a` and `b` are as alike as `alike` asks.
+/// Whether `a` and `b` match under the rule `alike`.
 pub(crate) fn alike(a: &Frame, b: &Frame, alike: Alike) -> bool {
     if a == b {
         return true;
@@ -144,7 +144,7 @@ pub(crate) fn alike(a: &Frame, b: &Frame, alike: Alike) -> bool {
         Alike::Outline => outline(a, b),
         Alike::Type | Alike::Answered => true,
         Alike::Clock => match (a.int(), b.int()) {
-            // What is no time is small: -1, -2.
+            // The values -1 and -2 are not times, and must match exactly.
             (Some(a), Some(b)) => a >= 0 && b >= 0 && a.abs_diff(b) <= 120_000,
             _ => false,
         },
@@ -170,7 +170,7 @@ fn outline(a: &Frame, b: &Frame) -> bool {
     a.kind() == b.kind() && x.len() == y.len() && x.iter().zip(y).all(|(a, b)| outline(a, b))
 }
 
-/// The same but for the values behind `names`, whose shape must be the same.
+/// Whether two frames are equal except for the values of the fields `names`. Those values must have the same shape.
 fn except(a: &Frame, b: &Frame, names: &[&str]) -> bool {
     let (x, y) = (a.items(), b.items());
     if x.is_empty() || x.len() != y.len() {
@@ -186,7 +186,7 @@ fn except(a: &Frame, b: &Frame, names: &[&str]) -> bool {
     })
 }
 
-/// With its elements in order, all the way down.
+/// Returns the frame with its elements sorted at every level.
 fn sorted(frame: &Frame) -> Frame {
     match frame {
         Frame::Leaf(..) => frame.clone(),
@@ -198,7 +198,7 @@ fn sorted(frame: &Frame) -> Frame {
     }
 }
 
-/// What the proxy refuses: how its answer names the command. By the whole command, as it is written.
+/// Returns the name that the proxy's error uses for this command, if the proxy refuses it with these arguments.
 pub(crate) fn refused(args: &[Vec<u8>]) -> Option<&'static str> {
     let is = |i: usize, word: &str| {
         args.get(i)
@@ -257,7 +257,8 @@ fn relied_on(parameter: &[Vec<u8>]) -> bool {
         || (name == b"client-output-buffer-limit" && of_replicas)
 }
 
-/// Whether a `CLIENT KILL` with these arguments, of those that are drawn, names nobody alone and is no error.
+/// Whether a `CLIENT KILL` with these arguments is valid and could hit the proxy's own connections. This covers only the arguments that the
+/// generator uses.
 fn may_end_the_proxys(args: &[Vec<u8>]) -> bool {
     let pairs: Vec<(String, String)> = args
         .chunks_exact(2)

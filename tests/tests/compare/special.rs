@@ -1,14 +1,14 @@
-//! Arguments of commands whose grammar does not tell what they mean.
+//! Generates arguments for commands whose grammar does not describe them well enough.
 
 use super::generate::{CONNECTIONS, Generator};
 use super::values::{self, Dice};
 
-/// Stands for the id that a server gave to connection `n`: it is not the same on both.
+/// Returns a placeholder for the id of connection `n`. Each server assigns a different id.
 pub(crate) fn id_of(n: usize) -> Vec<u8> {
     format!("\u{1}id-of-{n}\u{1}").into_bytes()
 }
 
-/// The id of some connection, or one that nobody has.
+/// Returns the id of a random connection, or an unused id.
 pub(crate) fn any_id(dice: &mut Dice) -> Vec<u8> {
     if dice.percent(30) {
         b"999999999".to_vec()
@@ -17,7 +17,7 @@ pub(crate) fn any_id(dice: &mut Dice) -> Vec<u8> {
     }
 }
 
-/// The connection whose id an argument stands for.
+/// Returns the connection whose id placeholder is `arg`.
 pub(crate) fn is_id(arg: &[u8]) -> Option<usize> {
     let text = std::str::from_utf8(arg).ok()?;
     text.strip_prefix("\u{1}id-of-")?
@@ -26,7 +26,7 @@ pub(crate) fn is_id(arg: &[u8]) -> Option<usize> {
         .ok()
 }
 
-/// All arguments of the commands that are not written by their grammar.
+/// Returns all arguments for a command that is not generated from its grammar, or `None` for other commands.
 pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<Vec<u8>>> {
     let dice = &mut generator.dice;
     let words = match command {
@@ -46,7 +46,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "min-replicas-to-write 1",
             "client-output-buffer-limit x",
             "maxmemory 1gb REPL-timeout 1",
-            // Many at once, and back again.
+            // Change many parameters at once, and restore them.
             "hash-max-listpack-entries 2 zset-max-listpack-entries 2 set-max-intset-entries 2 list-max-listpack-size 3 \
              maxmemory-samples 6 hz 11",
             "hash-max-listpack-entries 128 zset-max-listpack-entries 128 set-max-intset-entries 512 \
@@ -128,7 +128,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
         "module|load" | "module|loadex" => "/nosuch.so",
         "module|unload" => "nosuch",
         "shutdown" => dice.one(&["", "NOSAVE", "SAVE", "ABORT"]),
-        // None that keeps waiting: the plain server has no replica.
+        // No variant waits for long, because the plain server has no replica.
         "wait" => dice.one(&["0 0", "0 10", "-1 0", "x 1", "0 x", "0 -1", "1"]),
         "replicaof" | "slaveof" => dice.one(&["NO ONE", "127.0.0.1 1"]),
         "client|tracking" => return Some(tracking(dice)),
@@ -175,7 +175,8 @@ fn split(words: &str) -> Vec<Vec<u8>> {
     words.split_whitespace().map(|w| w.as_bytes().to_vec()).collect()
 }
 
-/// Not BCAST: what it tells comes once per round of the server's loop, and so depends on how requests arrive.
+/// Returns arguments for `CLIENT TRACKING`. It omits BCAST, whose invalidations come once per iteration of the server's loop and so depend
+/// on timing.
 fn tracking(dice: &mut Dice) -> Vec<Vec<u8>> {
     let mut args = split(dice.one(&["ON", "ON", "OFF", "x"]));
     if dice.percent(40) {
@@ -198,7 +199,7 @@ fn tracking(dice: &mut Dice) -> Vec<Vec<u8>> {
     args
 }
 
-/// Gives a command that may block this timeout, in seconds.
+/// Sets the timeout of a blocking command, in seconds.
 pub(crate) fn set_timeout(args: &mut [Vec<u8>], seconds: &str) {
     let name = String::from_utf8_lossy(&args[0]).to_ascii_lowercase();
     if args.len() < 3 {
@@ -224,7 +225,7 @@ pub(crate) fn set_timeout(args: &mut [Vec<u8>], seconds: &str) {
     args[at] = seconds.as_bytes().to_vec();
 }
 
-/// Gives an XADD an id that both servers agree on: never the clock's, and mostly one that the stream takes.
+/// Gives an XADD an id that is the same on both servers. The id never comes from the clock, and the stream usually accepts it.
 pub(crate) fn settle_entry(dice: &mut Dice, n: u64, args: &mut [Vec<u8>]) {
     let mut at = 2;
     while let Some(arg) = args.get(at) {
@@ -245,10 +246,10 @@ pub(crate) fn settle_entry(dice: &mut Dice, n: u64, args: &mut [Vec<u8>]) {
     }
 }
 
-/// Takes out what would leave other data on one server than on the other.
+/// Changes arguments that would leave the two servers with different data.
 pub(crate) fn settle(dice: &mut Dice, command: &str, args: &mut Vec<Vec<u8>>) {
-    // Between members of different scores, what lies between two members depends on a skip list's random levels: these
-    // have keys of their own, in which all scores are the same.
+    // If scores differ, a lexicographic range depends on the skip list's random levels. So these commands get their own keys, in which all
+    // scores are equal.
     let by_lex = args.iter().any(|a| a.eq_ignore_ascii_case(b"bylex"));
     if command.contains("lex") || by_lex {
         let key = 1 + usize::from(command == "zrangestore");

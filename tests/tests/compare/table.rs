@@ -1,4 +1,4 @@
-//! What was covered: the table at the end.
+//! Counts the compared commands, and prints the coverage table.
 
 use super::generate::Sent;
 use super::rules;
@@ -29,20 +29,20 @@ impl Covered {
         self.by_name.values().map(|c| c.replies).sum()
     }
 
-    /// The most frequent command, and how often it was compared.
+    /// Returns the most frequent command, and how often it was compared.
     pub(crate) fn most(&self) -> (&str, u64) {
         let most = self.by_name.iter().max_by_key(|(_, c)| c.replies);
         most.map_or(("", 0), |(name, c)| (name, c.replies))
     }
 
-    /// Of these, the ones that were not compared once.
+    /// Returns the commands in `all` that were never compared.
     pub(crate) fn missing<'a>(&self, all: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
         all.filter(|name| !self.by_name.contains_key(*name))
             .map(String::as_str)
             .collect()
     }
 
-    /// The table, and behind it what is not compared.
+    /// Prints the table, followed by the commands that are not compared.
     pub(crate) fn print(&self, left_out: &[String]) {
         println!(
             "{:<24} {:>9} {:>9} {:>9}  compared",

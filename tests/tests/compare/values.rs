@@ -1,12 +1,12 @@
-//! What stands for the arguments: a small world of keys, members and names, so that commands meet data.
+//! Generates argument values from a small set of keys, members and names, so that commands find existing data.
 
 use super::grammar::{Argument, Command, Kind};
 
-/// Everything that is random, each a function of the seed.
+/// The source of all random choices, which depend only on the seed.
 pub(crate) struct Dice(pub u64);
 
 impl Dice {
-    /// Below `n`.
+    /// Returns a number below `n`.
     pub(crate) fn roll(&mut self, n: usize) -> usize {
         self.0 = self
             .0
@@ -15,7 +15,7 @@ impl Dice {
         ((self.0 >> 33) % n as u64) as usize
     }
 
-    /// In so many of a hundred cases.
+    /// Returns true in `n` percent of the calls.
     pub(crate) fn percent(&mut self, n: usize) -> bool {
         self.roll(100) < n
     }
@@ -25,12 +25,12 @@ impl Dice {
     }
 }
 
-/// What the servers told at the beginning, for later arguments.
+/// Values that the servers returned at the start, for use in later arguments.
 #[derive(Default)]
 pub(crate) struct Learned {
     /// Payloads of DUMP.
     pub(crate) payloads: Vec<Vec<u8>>,
-    /// Of FUNCTION DUMP.
+    /// Payloads of FUNCTION DUMP.
     pub(crate) libraries: Vec<Vec<u8>>,
     /// Digests of scripts.
     pub(crate) digests: Vec<Vec<u8>>,
@@ -110,7 +110,7 @@ const ELEMENTS: &[&str] = &[
     "a value that is longer than what a small hash or list holds in one piece, by some twenty bytes or so",
 ];
 
-/// A key of the kind that a command's group is about, mostly.
+/// Returns a key, usually of the type that the command group works on.
 pub(crate) fn key(dice: &mut Dice, group: &str) -> Vec<u8> {
     const KINDS: &[&str] = &["s", "l", "h", "e", "z", "x", "g", "b", "p", "n"];
     let own = match group {
@@ -134,7 +134,7 @@ pub(crate) fn key(dice: &mut Dice, group: &str) -> Vec<u8> {
 
 fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
     match name {
-        // Large ones would ask for as much memory, or for replies without end.
+        // Large counts would need too much memory, or produce endless replies.
         "count" | "len" | "rank" | "num-matches" | "limit" => (dice.roll(16) as i64 - 4).to_string(),
         "seconds" | "ttl" => soon_or_never(dice),
         "milliseconds" | "ms" => soon_or_never(dice),
@@ -159,7 +159,7 @@ fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// A time to live that ends at once or never within a test, and is never drawn twice.
+/// Returns a time to live that expires at once or outlasts the test. Long values practically never repeat.
 fn soon_or_never(dice: &mut Dice) -> String {
     match dice.roll(12) {
         0 => "-1".to_owned(),
@@ -246,7 +246,7 @@ fn text(dice: &mut Dice, learned: &Learned, command: &Command, name: &str) -> Ve
     word.as_bytes().to_vec()
 }
 
-/// A value for one argument.
+/// Returns a value for one argument.
 pub(crate) fn value(dice: &mut Dice, learned: &Learned, command: &Command, argument: &Argument) -> Vec<u8> {
     match argument.kind {
         Kind::Key => key(dice, &command.group),

@@ -1,4 +1,4 @@
-//! Each key of each program's sample, wrong once; and the older names of renamed keys.
+//! Makes each key of each program's sample wrong in turn, and tests the older names of renamed keys.
 
 use super::{PROGRAMS, run, sample, without_hashes, written};
 

@@ -16,7 +16,7 @@ const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.anti
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
 
-/// What the page's `helm install` would send to a cluster.
+/// Returns the YAML that the page's `helm install` would send to a cluster.
 fn render(install: &Block, values: &str) -> String {
     let line = format!(
         "{} {values}",
@@ -55,7 +55,7 @@ fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
     assert!(!passed && said.contains("secretsName"), "{said}");
 }
 
-/// The containers of a workload's pod with this ordinal.
+/// Returns the containers of a workload's pod with this ordinal.
 fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
     let name = format!("{}-{ordinal}", text(&workload["metadata"]["name"]));
     let host = match workload["spec"]["serviceName"].as_str() {

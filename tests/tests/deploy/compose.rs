@@ -56,7 +56,7 @@ async fn its_services_make_a_cluster_with_tls() {
         });
     let engine = Engine::boot(containers.collect());
     engine.assert_tls();
-    // Every `up` runs it, so it must work on volumes that it has filled before.
+    // Every `up` runs this container, so it must work on volumes that it has already filled.
     for _ in 0..2 {
         engine.complete("sh -c 'redoubt certs", "");
     }

@@ -12,12 +12,12 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// A program that `make schemas` installs.
+/// Returns a command for a program that `make schemas` installs.
 pub(super) fn tool(name: &str) -> Command {
     Command::new(made(&format!("tools/schemas/bin/{name}"), "schemas"))
 }
 
-/// Whether a checker accepts this YAML, and what it says.
+/// Runs a checker on `yaml`. Returns whether it passed, and its output.
 pub(super) fn check(checker: &mut Command, yaml: &str) -> (bool, String) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, yaml).unwrap();
@@ -28,7 +28,7 @@ pub(super) fn check(checker: &mut Command, yaml: &str) -> (bool, String) {
     )
 }
 
-/// The documents of a YAML file.
+/// Returns the documents of a YAML file.
 pub(super) fn documents(file: &Path) -> Vec<Value> {
     let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
     serde_json::from_str(&output(tool("python").args(["-c", script]).arg(file))).unwrap()
@@ -39,12 +39,12 @@ pub(super) fn text(value: &Value) -> &str {
 }
 
 pub(super) struct Container {
-    /// The name that others reach it by. The containers of a pod share one.
+    /// The container's host name. The containers of a pod share it.
     pub(super) host: String,
     pub(super) is_root: bool,
-    /// As a shell reads it.
+    /// The command, in shell syntax.
     pub(super) command: String,
-    /// NAME=value.
+    /// Environment variables, as NAME=value.
     pub(super) variables: Vec<String>,
     /// A directory below /volumes, and where the container sees it.
     pub(super) mounts: Vec<(String, String)>,
@@ -88,7 +88,7 @@ impl Engine {
         format!("127.0.1.{}", first.unwrap() + 1)
     }
 
-    /// The containers whose command begins so. There must be one.
+    /// Returns the containers whose command begins with `program`. At least one must exist.
     fn running(&self, program: &str) -> Vec<&Container> {
         let found: Vec<_> = self
             .containers
@@ -99,7 +99,7 @@ impl Engine {
         found
     }
 
-    /// The shell's line that runs a command in a container. `options` are for systemd-run.
+    /// Returns the shell line that runs a command in a container. `options` are for systemd-run.
     fn line(&self, container: &Container, options: &str, command: &str) -> String {
         let user = if container.is_root { "root" } else { "redoubt" };
         let mut line = format!("systemd-run --quiet {options} --uid {user} -p ProtectSystem=strict");
@@ -111,7 +111,7 @@ impl Engine {
             line = format!(
                 "[ -d {volume} ] || install -d -o {user} {volume}; {line} -p BindPaths={volume}:{path}"
             );
-            // What the images set.
+            // The images set these values.
             if path == "/data" || path == "/var/lib/redoubt" {
                 line += &format!(" --working-directory {path} --setenv TMPDIR={path}");
             }
@@ -123,7 +123,7 @@ impl Engine {
         )
     }
 
-    /// Runs the containers of `program` to their end, with further arguments.
+    /// Runs the containers of `program` with extra arguments, and waits until they exit.
     pub(super) fn complete(&self, program: &str, arguments: &str) {
         for container in self.running(program) {
             let command = format!("{} {arguments}", container.command);
@@ -167,7 +167,7 @@ impl Engine {
         self.machine.run(&as_admin("redoubt compact"));
     }
 
-    /// Every program has a certificate, and cells pass clients on with it.
+    /// Asserts that every program has a certificate, and that cells use it to forward clients.
     pub(super) fn assert_tls(&self) {
         for container in self.running("redoubt") {
             let has_one = container

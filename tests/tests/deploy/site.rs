@@ -1,4 +1,4 @@
-//! What a reader of docs/deploy.md has before the first command: five clean hosts on one network, SSH, two packages and an object store.
+//! Sets up the prerequisites of docs/deploy.md: five clean hosts on one network, SSH, two packages and an object store.
 //!
 //! The bridge is in the first host's network namespace. No host has a route to anywhere else.
 
@@ -11,7 +11,7 @@ use std::process::Command;
 use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::oneshot;
 
-/// In the order of their addresses, from 10.0.0.1 on.
+/// The hosts in the order of their addresses, from 10.0.0.1 on.
 pub(super) const HOSTS: [&str; 5] = ["a", "b", "journal-1", "journal-2", "journal-3"];
 pub(super) const CELLS: &[&str] = HOSTS.split_at(2).0;
 pub(super) const NODES: &[&str] = HOSTS.split_at(2).1;
@@ -87,7 +87,7 @@ impl Site {
         &self.0[HOSTS.iter().position(|host| *host == name).unwrap()]
     }
 
-    /// Runs a block on the hosts that its first line names. Returns what they printed.
+    /// Runs a block on the hosts that its first line names. Returns their output.
     pub(super) fn follow(&self, block: &Block) -> String {
         let hosts: &[&str] = match block.text.lines().next().unwrap() {
             "# On every host" => &HOSTS,
@@ -99,7 +99,7 @@ impl Site {
         hosts.iter().map(|name| block.run(self.host(name))).collect()
     }
 
-    /// Waits until the output of a command of `redoubt`, in the administrator's shell, is as wanted.
+    /// Runs a `redoubt` command in the administrator's shell until its JSON output satisfies `holds`.
     pub(super) async fn shows(&self, command: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let line = format!(". ~/.exported; redoubt {command} --output json");
         eventually(what, SOON, || async {
@@ -113,7 +113,7 @@ impl Site {
     pub(super) async fn object_store(&self) -> (ClientProgram, oneshot::Sender<()>) {
         let mut s3 = ClientProgram::start("s3.py", &[]);
         let port: u16 = s3.until("serving", SOON).await.pop().unwrap().parse().unwrap();
-        // A runtime of its own, since the test's thread blocks while a command runs.
+        // Use a separate runtime, since the test's thread blocks while a command runs.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()

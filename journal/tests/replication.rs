@@ -1,4 +1,4 @@
-//! A leader sends entries in frames, and by gRPC to a follower that takes none.
+//! A leader sends entries in frames, and by gRPC to a follower that does not accept frames.
 
 use crate::cluster::{REPLID, Trio, append, bytes, outcome, send, tail};
 use redoubt_env::Env;
@@ -12,15 +12,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const VALUE_BYTES: usize = 50_000;
 const ENTRIES: usize = 40;
-/// Probes and the first request of a stream go by gRPC. They are over once a follower has taken so many entries one by one.
+/// Probes and the first request of a stream go by gRPC. They are over once a follower has received this many entries one by one.
 const FIRST_ENTRIES: usize = 4;
 
-/// What happens to the connections between nodes that begin with the greeting of frames.
+/// The faults and counters of the node-to-node connections that begin with the frame greeting.
 #[derive(Default)]
 struct Frames {
-    /// The follower then sees a bad HTTP/2 preface, as an earlier version does.
+    /// Corrupts the greeting. The follower then sees a bad HTTP/2 preface, as an earlier version does.
     spoils_greeting: bool,
-    /// Set to break a connection in the middle of its next bytes.
+    /// Set to break a connection in the middle of its next large write.
     cuts_next: AtomicBool,
     sent_bytes: AtomicUsize,
 }
@@ -67,7 +67,7 @@ async fn relay(caller: impl Conn, called: impl Conn, frames: Arc<Frames>) -> io:
     }
 }
 
-/// Appends to three nodes, and checks that each serves all of it.
+/// Appends to three nodes, and checks that each serves the whole stream.
 async fn replicate(frames: Frames) -> Arc<Frames> {
     let frames = Arc::new(frames);
     let env = Env::real().with_net_to_nodes(Arc::new(Tap(frames.clone())));

@@ -1,4 +1,4 @@
-//! What any gRPC tool may ask a node.
+//! A node serves the standard gRPC health and reflection services.
 
 use crate::cluster::Trio;
 use futures_util::StreamExt;

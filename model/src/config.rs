@@ -1,6 +1,6 @@
-//! What is searched: how large the world is, which faults may happen, and which rule of the protocol is broken on purpose.
+//! The settings of a search: the size of the world, the faults that may happen, and the rules that are broken on purpose.
 
-/// An enumeration whose members have names on the command line.
+/// Defines an enum whose variants have names on the command line. Their doc comments are the help text.
 macro_rules! named {
     ($(#[$about:meta])* $kind:ident { $($(#[doc = $doc:literal])+ $member:ident = $name:literal,)+ }) => {
         $(#[$about])*
@@ -10,11 +10,11 @@ macro_rules! named {
         }
 
         impl $kind {
-            /// Each member, with its name and what it is.
+            /// Each variant, with its name and its description.
             pub const ALL: &'static [($kind, &'static str, &'static str)] =
                 &[$(($kind::$member, $name, concat!($($doc),+)),)+];
 
-            /// The member of that name.
+            /// Returns the variant with this name.
             pub fn named(name: &str) -> Option<Self> {
                 Self::ALL.iter().find(|(_, known, _)| *known == name).map(|(member, ..)| *member)
             }
@@ -23,7 +23,7 @@ macro_rules! named {
 }
 
 named! {
-    /// What may go wrong, or be asked for, a given number of times.
+    /// A fault or an outside request. The settings limit how often each happens.
     Fault {
         /// Another node leads the journal. Entries that are not committed may be lost.
         LeaderChange = "leader",
@@ -33,42 +33,42 @@ named! {
         ProxyKilled = "proxy",
         /// The capture link is cut.
         LinkCut = "cut",
-        /// Somebody makes a server the replica of another one, then a master again.
+        /// An outsider makes a server the replica of another server, then a master again.
         Elsewhere = "elsewhere",
-        /// Somebody promotes a replica.
+        /// An outsider promotes a replica.
         Promoted = "promoted",
         /// A message between a cell and the journal is lost.
         MessageLost = "lost",
-        /// An append is sent again although it is still on its way.
+        /// An append is sent again while it is still in flight.
         SentTwice = "twice",
         /// The server writes bytes that come from no client.
         Noise = "noise",
-        /// The server's backlog no longer reaches back to what capture needs.
+        /// The server's backlog no longer holds the bytes that capture needs.
         BacklogOverrun = "backlog",
         /// The serving cell is asked to hand over.
         HandOver = "handover",
-        /// A replica is not fed for so long that its cell gives the epoch back.
+        /// A replica gets no data for so long that its cell releases the lease.
         FeedStalls = "stall",
-        /// A replay feeds its server no more, while the cell's proxy lives on.
+        /// A replay stops feeding its server, while the cell's proxy keeps running.
         ReplayHangs = "hang",
         /// Another program answers at the address of a cell that does not serve.
         StrangerAtAddress = "stranger",
-        /// A proxy starts, and first hears a node of another cluster that has no quorum.
+        /// A proxy starts, and first reaches a node of another cluster that has no quorum.
         NodeOfOtherCluster = "other_cluster",
-        /// A client connects to a replica itself, and not to a proxy.
+        /// A client connects directly to a replica, and not to a proxy.
         DirectClient = "direct",
     }
 }
 
-/// How many kinds of faults there are.
+/// The number of kinds of faults.
 pub(crate) const FAULTS: usize = Fault::ALL.len();
 
 named! {
-    /// A rule of the protocol that is broken on purpose: each must lead to a counterexample.
+    /// A rule of the protocol that is broken on purpose. Each leads to a counterexample, unless another rule covers the same case.
     Bug {
-        /// An append is admitted by what the leader knows when it proposes it, not in log order (H1).
+        /// The leader admits an append when it proposes it, not in log order (H1).
         AdmitsAtProposal = "admits_at_proposal",
-        /// A repeated append is known by its offset alone (H2).
+        /// A repeated append is recognized by its offset alone (H2).
         RepeatedByOffset = "repeated_by_offset",
         /// A claim is granted although the lease was renewed since the leader decided (H1).
         ClaimIgnoresRenewals = "claim_ignores_renewals",
@@ -76,45 +76,45 @@ named! {
         GrantIsNoRenewal = "grant_is_no_renewal",
         /// A new leader does not wait for a lease that its predecessor may have renewed.
         LeaderDoesNotWait = "leader_does_not_wait",
-        /// A reply leaves without a lease or a quorum's word (H14).
+        /// A reply leaves without a valid lease or a quorum round (H14).
         ReleasesWithoutLease = "releases_without_lease",
-        /// A lease counts that was valid when the request was sent on, before the barrier was answered (H14).
+        /// A lease counts although it was valid only before the barrier's reply (H14).
         LeaseBeforeBarrier = "lease_before_barrier",
-        /// A quorum's word counts whenever it was asked for (H14).
+        /// A quorum round counts no matter when it began (H14).
         AnyRoundCounts = "any_round_counts",
-        /// The holder counts its lease from the answer, not from the request (H14).
+        /// The holder counts its lease from the response, not from the request (H14).
         LeaseFromAnswer = "lease_from_answer",
         /// The success of a repeated append renews the lease (H14).
         RepeatedRenews = "repeated_renews",
-        /// A live master is resumed by a session record that was read before the grant.
+        /// A live master is resumed on the basis of a session record that was read before the grant.
         ResumesByOldRecord = "resumes_by_old_record",
-        /// The cell serves before the lineage names its server's history.
+        /// The cell serves before the lineage records its server's replid.
         ServesBeforeLineage = "serves_before_lineage",
         /// The session record is written after the promotion.
         RecordsAfterPromotion = "records_after_promotion",
-        /// A replica is promoted before it holds all of the journal (H16).
+        /// A replica is promoted before it holds the whole journal (H16).
         PromotesTooEarly = "promotes_too_early",
-        /// A replica is promoted whose link is down (H16).
+        /// A replica is promoted although its link is down (H16).
         PromotesWithoutLink = "promotes_without_link",
-        /// The barrier's answer is believed whatever process gives it (H9).
+        /// The barrier's reply is accepted from any server process (H9).
         BarrierOfAnyProcess = "barrier_of_any_process",
-        /// The barrier's answer is believed whatever history it is of (H9).
+        /// The barrier's reply is accepted with any replid (H9).
         BarrierWithoutReplid = "barrier_without_replid",
-        /// The answer to a write is not held.
+        /// The reply to a write is not held.
         DoesNotHold = "does_not_hold",
-        /// An append may come under a history that the lineage does not end with.
+        /// An append is admitted although its replid is not the last in the lineage.
         AppendsUnderAnyReplid = "appends_under_any_replid",
-        /// A live master is resumed whatever process it is. The replid tells it all the same: a second belt.
+        /// A live master is resumed without a check of its process. The check of the replid covers the same case.
         ResumesAnyProcess = "resumes_any_process",
-        /// A former master is known by its newest replid alone, which the lineage may never have had.
+        /// A former master is recognized by its newest replid alone, which may never have reached the lineage.
         KnownByNewestReplid = "known_by_newest_replid",
-        /// A master from which capture can't go on is tried again, not fed anew.
+        /// When capture can't continue, the proxy retries for ever and does not resync the server.
         TriesCaptureForEver = "tries_capture_for_ever",
-        /// A cell that hands over gives its lease back while it still owes answers.
+        /// A cell that hands over releases its lease while clients still wait for replies.
         ReleasesBeforeLastReply = "releases_before_last_reply",
-        /// A cell that has given its lease back goes on serving.
+        /// A cell keeps serving after it has released its lease.
         ServesAfterRelease = "serves_after_release",
-        /// A request that another cell has passed on is passed on again (H18).
+        /// A request that another cell has forwarded is forwarded again (H18).
         ForwardsTwice = "forwards_twice",
         /// A request whose connection to the serving cell broke is sent to a cell again.
         ForwardsAgain = "forwards_again",
@@ -131,22 +131,22 @@ named! {
     }
 }
 
-/// A world, as large as it may become.
+/// The bounds and options of a world.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Writes that clients send.
+    /// The number of writes that clients send.
     pub writes: u8,
-    /// Reads that clients send.
+    /// The number of reads that clients send.
     pub reads: u8,
-    /// Epochs that may be granted.
+    /// The last epoch that may be granted.
     pub epochs: u8,
-    /// Proxies. One is a cell alone; the third one stands in front of the first one's server.
+    /// The number of proxies. With one there is a single cell. A third proxy shares the first proxy's server.
     pub proxies: u8,
-    /// Requests to the journal that may be on their way at once.
+    /// The number of requests to the journal that may be in flight at once.
     pub messages: u8,
-    /// Ticks of the clock that a lease lasts.
+    /// The length of a lease, in clock ticks.
     pub lease: u8,
-    /// Whether nobody serves at first. Otherwise cell 0 does, and cell 1 follows.
+    /// Whether no cell serves at first. Otherwise cell 0 serves, and cell 1 follows.
     pub starts_idle: bool,
     /// Whether a killed server may come back with a part of its data.
     pub keeps_data: bool,
@@ -154,13 +154,13 @@ pub struct Config {
     pub forwards: bool,
     /// Whether a client may answer its read from its cache.
     pub caches: bool,
-    /// Whether the clock stands still, and a cell that hands over waits for everybody: then no client may miss its answer.
+    /// Whether the clock stands still and a handover waits for all clients. Every client must then get its reply.
     pub is_calm: bool,
-    /// Whether a cell that hands over first has its server write nothing by itself any more.
+    /// Whether a cell that hands over first pauses its server's own writes.
     pub pauses: bool,
-    /// Whether each cell must be able to serve again, from a sample of the moments, if nothing fails any more.
+    /// Whether to check, for a sample of states, that each cell can serve again if nothing else fails.
     pub recovers: bool,
-    /// Whether only what a client can see counts as wrong.
+    /// Whether only violations that a client can see count.
     pub clients_only: bool,
     pub(crate) faults: [u8; FAULTS],
     bugs: u32,
@@ -190,10 +190,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The default world, changed by words such as `writes=2`, `handover=1` or `bug=does_not_hold`.
+    /// Returns the default world, changed by words such as `writes=2`, `handover=1` or `bug=does_not_hold`.
     ///
     /// # Errors
-    /// When a word means nothing.
+    /// When a word is unknown or malformed, or a number is out of range.
     pub fn parse(words: &str) -> Result<Config, String> {
         let mut config = Config::default();
         for word in words.split_whitespace() {
@@ -235,7 +235,7 @@ impl Config {
         self.check_sizes()
     }
 
-    /// What the state has room for.
+    /// Checks that the world fits in the fixed-size state.
     fn check_sizes(&self) -> Result<(), String> {
         let fits = self.writes <= 3
             && self.reads <= 3

@@ -1,15 +1,15 @@
-//! What must hold in every moment. The first ones are the promise to clients; the others say earlier that it is about to break.
+//! Checks what must hold in every state: first the guarantees to clients, then internal invariants that break earlier.
 
 use crate::config::Config;
 use crate::state::{Phase, Progress, State};
 
-/// What is wrong with a step, whatever else the moments before and after it are: in a sentence.
+/// Describes the invariant that the step from `before` to `after` breaks, if any.
 pub(crate) fn broken_by_step(before: &State, after: &State) -> Option<String> {
     let (old, new) = (before.journal.stream, after.journal.stream);
     (!new.starts_with(old)).then(|| format!("the journal lost bytes: {old:?} became {new:?}"))
 }
 
-/// What is wrong with a moment, in a sentence.
+/// Describes the invariant that `state` breaks, if any.
 pub(crate) fn broken(state: &State, config: &Config) -> Option<String> {
     let promise = promise(state, config);
     promise.or_else(|| {
@@ -67,7 +67,7 @@ fn promise(state: &State, config: &Config) -> Option<String> {
     None
 }
 
-/// Writes by the numbers of their requests.
+/// Formats a set of writes by the numbers of their requests.
 fn writes(effects: u8) -> String {
     let names = (0..7)
         .filter(|write| effects >> (write + 1) & 1 == 1)

@@ -1,13 +1,13 @@
-//! The journal: what it decides of each entry, in log order, and the leader's side of the lease.
+//! Models the journal: its verdict on each entry in log order, and the leader's side of the lease.
 //!
-//! Raft is one log here. Three nodes that agree on it are somebody else's proof.
+//! Raft is a single log here. The model assumes that the nodes agree on it.
 
 use crate::config::{Bug, Config};
 use crate::list::List;
 use crate::message::{Body, Message, NOBODY};
 use crate::stream::Stream;
 
-/// A part of the one history: `replid` wrote it from `start` on, under `epoch`.
+/// One step of the lineage: `replid` wrote the stream from `start` on, under `epoch`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Past {
     pub(crate) replid: u8,
@@ -15,26 +15,26 @@ pub(crate) struct Past {
     pub(crate) epoch: u8,
 }
 
-/// A function of the committed log, but for the lease.
+/// The journal's state. Except for the lease, it is a function of the committed log.
 #[derive(Clone, Copy, Hash, Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) epoch: u8,
-    /// The proxy that has the epoch.
+    /// The proxy that holds the epoch.
     pub(crate) holder: u8,
-    /// Its lease was given back.
+    /// Whether the holder has released its lease.
     pub(crate) is_released: bool,
-    /// What was admitted.
+    /// The admitted bytes.
     pub(crate) stream: Stream,
     pub(crate) lineage: List<Past, 8>,
     /// The server process that the last session record names.
     pub(crate) run: u8,
-    /// The proxies that ever had an epoch: a bit for each.
+    /// One bit for each proxy that ever held an epoch.
     pub(crate) writers: u8,
     /// Ticks until the leader may grant the next epoch, counted from when a renewal was *applied*.
     pub(crate) lease: u8,
-    /// A new leader has entries of its predecessor that are not applied yet.
+    /// Whether a new leader has entries of its predecessor that are not applied yet.
     pub(crate) leader_waits: bool,
-    /// Bytes or a replid came under an epoch that they are not of. No rule may let that happen.
+    /// Whether bytes or a replid were admitted under the wrong epoch. The rules must prevent that.
     pub(crate) is_mixed: bool,
 }
 
@@ -43,7 +43,7 @@ impl Journal {
         self.lineage.last().map_or(0, |past| past.replid)
     }
 
-    /// Where the bytes under `replid` end: where the next one begins, or at the tail.
+    /// Returns where the bytes of `replid` end: at the start of the next replid, or at the tail.
     pub(crate) fn end_of(&self, replid: u8) -> Option<u8> {
         let at = self.lineage.iter().position(|past| past.replid == replid)?;
         Some(
@@ -53,7 +53,7 @@ impl Journal {
         )
     }
 
-    /// Whether the leader proposes a claim.
+    /// Whether the leader may propose a claim of the proxy `asking`.
     pub(crate) fn may_claim(&self, asking: u8) -> bool {
         self.lease == 0 || self.is_released || (self.holder == asking && asking != NOBODY)
     }
@@ -62,7 +62,7 @@ impl Journal {
         epoch == self.epoch && !self.is_released
     }
 
-    /// Applies an entry. Returns the answer, and whether the lease was renewed.
+    /// Applies an entry. Returns the response, and whether the lease was renewed.
     pub(crate) fn apply(&mut self, entry: &Message, config: &Config) -> (Message, bool) {
         let is_current = self.is_current(entry.epoch);
         let (body, renewed) = match entry.body {
@@ -87,7 +87,7 @@ impl Journal {
         if renewed {
             self.lease = config.lease;
         }
-        // Only what was a success says anything about the lease.
+        // Only a grant, a renewal or a new append extends the holder's lease.
         let counts = match body {
             Body::Appended { is_repeated, .. } => !is_repeated || config.has(Bug::RepeatedRenews),
             Body::Granted { .. } | Body::Renewed => true,

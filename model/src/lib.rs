@@ -1,10 +1,10 @@
-//! A model of the protocol above Raft, and a search through everything that it can do.
+//! A model of the protocol above Raft, and an exhaustive search of its states.
 //!
-//! docs/protocol.md says in words who writes, when a reply leaves, and how a server comes to serve. Here the same rules are steps of a
-//! small world: two servers, two or three proxies, one journal, a few writes and reads, a clock, and faults. [`search()`] takes every
-//! step from every moment, and finds the shortest way to a reply that is lost, dirty or stale, if there is one.
+//! docs/protocol.md describes which proxy writes, when a reply leaves, and how a server becomes master. Here the same rules are the steps
+//! of a small world: two servers, up to three proxies, one journal, a few writes and reads, a clock, and faults. [`search()`] takes every
+//! step from every state. It finds the shortest path to a lost, dirty or stale reply, if there is one.
 //!
-//! [`Config`] says how large the world is, what may go wrong in it, and which rule is broken on purpose. README.md tells how to ask.
+//! [`Config`] sets the size of the world, its faults, and the rules that are broken on purpose. README.md explains how to run a search.
 
 mod config;
 mod invariants;

@@ -1,10 +1,10 @@
-//! A short list without an allocation: a search copies millions of states.
+//! A short list that does not allocate, because a search copies millions of states.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 
-/// Up to `MAX` items. More are a bug of the model, whose bounds keep them away.
+/// A list of up to `MAX` items. The model's bounds prevent more, so an overflow is a bug of the model.
 #[derive(Clone, Copy)]
 pub(crate) struct List<T, const MAX: usize> {
     len: u8,

@@ -1,9 +1,9 @@
-//! Asks the model "what if": see README.md.
+//! Searches the world that the command line describes. README.md explains the arguments.
 
 use redoubt_model::{Bug, Config, Fault, search};
 use std::process::ExitCode;
 
-/// Moments that are looked at if nothing else is said: half a minute, and a gigabyte of memory at most.
+/// The default limit on states. A search of this size takes at most half a minute and a gigabyte of memory.
 const STATES_MAX: usize = 10_000_000;
 
 fn usage() {

@@ -1,47 +1,47 @@
-//! What cells and the journal say to each other. An entry of the log is the request that it came from.
+//! The messages between cells and the journal. A request also serves as its own log entry.
 
 use crate::stream::Stream;
 
-/// Whoever waits for no answer: a process that is gone, or a session that is over.
+/// The sender of a message whose response has no receiver, because the process or the session has ended.
 pub(crate) const NOBODY: u8 = u8::MAX;
 
 /// A message, or an entry of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord, Default)]
 pub(crate) struct Message {
-    /// The proxy that asked.
+    /// The proxy that sent the request.
     pub(crate) proxy: u8,
-    /// Under which epoch it asked. A grant names the new one.
+    /// The epoch of the request. A grant carries the new epoch.
     pub(crate) epoch: u8,
-    /// Ticks until the lease ends that a success gives, counted from when the request was *sent*.
+    /// The ticks left of the lease that a success gives, counted from when the request was *sent*.
     pub(crate) lease: u8,
-    /// The clients' requests whose barrier had been answered when this was sent: a bit for each.
+    /// One bit for each client request whose barrier had its reply when this message was sent.
     pub(crate) covers: u8,
     pub(crate) body: Body,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord, Default)]
 pub(crate) enum Body {
-    /// Keeps the lease.
+    /// Renews the lease.
     #[default]
     Renew,
     /// Claims the next epoch. `is_outdated` is set once the lease was renewed after the leader's decision.
     Acquire { is_outdated: bool },
-    /// All bytes that the journal is to hold then, of which those from `start` on are sent.
+    /// Appends bytes. `stream` is the whole journal after the append, and the bytes from `start` on are new.
     Append { replid: u8, start: u8, stream: Stream },
     /// The server process `run` is about to serve.
     RecordSession { run: u8 },
-    /// The history goes on under `replid` from `start` on.
+    /// The stream continues under `replid` from `start` on.
     RecordLineage { replid: u8, start: u8 },
-    /// Gives the lease back.
+    /// Releases the lease.
     Release,
 
-    /// The next epoch, and the journal as of then: its bytes, its last session record, its last replid.
+    /// Grants the next epoch, with the journal's bytes, last session record and last replid at that point.
     Granted { stream: Stream, run: u8, replid: u8 },
-    /// The journal holds all bytes before `end`: by this append, or by an earlier one that it repeats.
+    /// The journal holds all bytes before `end`, through this append or an earlier one that it repeats.
     Appended { end: u8, is_repeated: bool },
-    /// The append does not follow what the journal holds.
+    /// The append does not continue the journal's bytes.
     Mismatch { stream: Stream },
-    /// The lease goes on.
+    /// The lease was renewed.
     Renewed,
     /// The journal holds the record.
     Recorded,
@@ -58,13 +58,13 @@ impl Body {
         )
     }
 
-    /// Whether a success keeps the lease of whoever asks.
+    /// Whether a success renews the sender's lease.
     pub(crate) fn renews(&self) -> bool {
         matches!(self, Body::Renew | Body::Acquire { .. } | Body::Append { .. })
     }
 }
 
-/// What the journal does with a request, for people.
+/// The descriptions of the journal's steps in a counterexample.
 impl Body {
     pub(crate) fn when_proposed(&self) -> &'static str {
         match self {

@@ -1,7 +1,7 @@
-//! Whether a cell can serve again: from a moment, if nothing fails any more.
+//! Checks whether a cell can serve again from a given state, if nothing else fails.
 //!
-//! The search goes first where a cell looks nearest to serving, so that it mostly needs a few dozen steps. It proves that there is a way,
-//! not that the cell will take it.
+//! The search first tries the states in which the cell is closest to serving, so it usually needs a few dozen steps. It proves that a path
+//! exists, not that the cell will take it.
 
 use crate::config::{Config, FAULTS};
 use crate::search::{Seen, fingerprint};
@@ -9,13 +9,13 @@ use crate::state::{Phase, State};
 use crate::steps::steps;
 use std::collections::BinaryHeap;
 
-/// Moments that are tried at most. A way is mostly found in some hundred.
+/// The limit on states in one search. A path is usually found within a few hundred.
 const TRIED_MAX: usize = 60_000;
 
-/// What is known of one cell.
+/// The recovery check of one cell.
 pub(crate) struct Recovery {
     cell: usize,
-    /// Moments from which it can serve.
+    /// The states from which the cell is known to recover.
     good: Seen,
 }
 
@@ -27,7 +27,7 @@ impl Recovery {
         }
     }
 
-    /// A sentence if the cell can never serve again.
+    /// Returns a description if the cell can never serve again, or if the search reaches its limit.
     pub(crate) fn is_stuck(&mut self, from: &State, config: &Config) -> Option<String> {
         // A cell whose replay hangs need not serve. The other one must.
         if from.servers[self.cell].is_unfed {

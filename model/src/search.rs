@@ -1,7 +1,7 @@
-//! The search: every moment that can be reached, nearest first, so that a counterexample is a shortest one.
+//! Visits every reachable state breadth first, so that a counterexample is as short as possible.
 //!
-//! A moment that was seen is remembered by 64 bits alone. Of ten million moments two have the same by a chance of one in 400,000; one of
-//! them would then be passed over.
+//! The search remembers a state by a 64-bit fingerprint alone. Among ten million states, the chance of a collision is one in 400,000. A
+//! collision would skip a state.
 
 use crate::config::Config;
 use crate::invariants::{broken, broken_by_step};
@@ -12,32 +12,32 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// Of how many moments one is asked whether cells can serve again. So many first moments are all asked, or a small world would go unchecked.
+/// The recovery check runs on one state in this many. It also runs on this many first states, or a small world would go unchecked.
 const RECOVERY_EVERY: usize = 100;
 
-/// What a search found.
+/// The result of a search.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Moments seen.
+    /// The number of states seen.
     pub states: usize,
-    /// Steps on the longest of the shortest ways.
+    /// The distance of the farthest state that was expanded, in steps.
     pub depth: usize,
-    /// Whether everything was seen that can be reached.
+    /// Whether the search saw every reachable state.
     pub is_complete: bool,
     /// How often each step was taken.
     pub taken: BTreeMap<&'static str, u64>,
-    /// What breaks the promise, if anything does.
+    /// The violation that the search found, if any.
     pub counterexample: Option<Counterexample>,
 }
 
-/// The steps that lead to what must not be.
+/// A violation, and the steps that lead to it.
 #[derive(Debug)]
 pub struct Counterexample {
-    /// What is wrong.
+    /// The description of the violation.
     pub what: String,
-    /// What happened, from the beginning.
+    /// The steps from the initial state.
     pub steps: Vec<String>,
-    /// The last moment, for who knows the model.
+    /// The last state, in debug format.
     pub state: String,
 }
 
@@ -50,14 +50,14 @@ impl fmt::Display for Counterexample {
     }
 }
 
-/// How a moment was reached: from which one, by which of its steps.
+/// How a state was reached: its predecessor, and the number of the step from there.
 #[derive(Clone, Copy)]
 struct Way {
     from: u32,
     step: u16,
 }
 
-/// Searches until a counterexample is found, everything was seen, or `states_max` moments were.
+/// Searches until it finds a counterexample, has seen every state, or has seen `states_max` states.
 pub fn search(config: &Config, states_max: usize) -> Outcome {
     let first = State::new(config).normalized(config);
     let mut seen = Seen::default();
@@ -109,7 +109,7 @@ pub fn search(config: &Config, states_max: usize) -> Outcome {
     outcome
 }
 
-/// Takes the steps to a moment again, to tell them.
+/// Repeats the steps that led to a state, to describe them.
 fn retrace(config: &Config, ways: &[Way], last: Way, what: String) -> Counterexample {
     let mut path = vec![last.step];
     let mut at = last.from as usize;
@@ -134,14 +134,14 @@ fn retrace(config: &Config, ways: &[Way], last: Way, what: String) -> Counterexa
     }
 }
 
-/// 64 bits that tell moments apart.
+/// Returns a 64-bit hash of the state.
 pub(crate) fn fingerprint(state: &State) -> u64 {
     let mut mixer = Mixer::default();
     state.hash(&mut mixer);
     mixer.finish()
 }
 
-/// Eight bytes are mixed at once.
+/// A hasher that collects eight bytes and mixes them at once.
 #[derive(Default)]
 struct Mixer {
     mixed: u64,
@@ -188,7 +188,7 @@ impl Hasher for Mixer {
         self.take(u64::from(value), 4);
     }
 
-    // Lengths and the numbers of an enumeration's members: all of them small.
+    // These are lengths and enum discriminants, which all fit in a byte.
     fn write_usize(&mut self, value: usize) {
         self.take(value as u64 & 255, 1);
     }
@@ -198,7 +198,7 @@ impl Hasher for Mixer {
     }
 }
 
-/// A set of fingerprints: a table in which each lies at the first free place behind its own.
+/// A set of fingerprints, stored in a hash table with linear probing.
 pub(crate) struct Seen {
     table: Vec<u64>,
     len: usize,
@@ -214,7 +214,7 @@ impl Default for Seen {
 }
 
 impl Seen {
-    /// Returns whether it was new.
+    /// Adds a fingerprint. Returns whether it was new.
     pub(crate) fn insert(&mut self, fingerprint: u64) -> bool {
         if self.len * 2 > self.table.len() {
             let larger = vec![0; self.table.len() * 2];
@@ -224,7 +224,7 @@ impl Seen {
                 }
             }
         }
-        // Zero marks a free place.
+        // Zero marks a free slot.
         let is_new = self.place(fingerprint.max(1));
         self.len += usize::from(is_new);
         is_new
@@ -234,7 +234,7 @@ impl Seen {
         self.table[self.place_of(fingerprint.max(1))] != 0
     }
 
-    /// Where it lies, or would.
+    /// Returns the slot that holds the fingerprint, or the free slot where it belongs.
     fn place_of(&self, fingerprint: u64) -> usize {
         let mask = self.table.len() - 1;
         let mut at = fingerprint as usize & mask;

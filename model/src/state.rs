@@ -1,4 +1,4 @@
-//! One moment of the whole world: servers, proxies, journal, clients, and what is on its way between them.
+//! One state of the whole world: servers, proxies, journal, clients, and the messages in flight.
 
 use crate::config::{Bug, Config, FAULTS};
 use crate::journal::{Journal, Past};
@@ -9,52 +9,52 @@ use crate::stream::Stream;
 /// A redis-server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Server {
-    /// Its process.
+    /// The number of its process.
     pub(crate) run: u8,
     pub(crate) is_master: bool,
-    /// The replid that it writes or is fed under, and the one before, which is valid up to `second_end`.
+    /// Its current replid. `second_replid` is the previous one, which is valid up to `second_end`.
     pub(crate) replid: u8,
     pub(crate) second_replid: u8,
     pub(crate) second_end: u8,
     pub(crate) offset: u8,
     pub(crate) data: Stream,
-    /// The replid that its replay's link was answered with, or 0 without a link.
+    /// The replid with which its replay answered its PSYNC, or 0 without a link.
     pub(crate) link: u8,
-    /// A full sync was begun, and emptied it.
+    /// Whether a full sync has begun and emptied the server.
     pub(crate) is_loading: bool,
-    /// Counts what cuts the capture links to it.
+    /// The number of events that have cut all capture links to the server.
     pub(crate) cuts: u8,
-    /// Its backlog no longer reaches back far enough.
+    /// Whether its backlog has lost bytes that capture needs.
     pub(crate) has_gap: bool,
-    /// It writes nothing until it is a replica, or its cell serves again.
+    /// Whether its writes are paused. The pause ends when it becomes a replica, or its cell serves again.
     pub(crate) is_paused: bool,
-    /// Its replay feeds it no more.
+    /// Whether its replay has stopped feeding it.
     pub(crate) is_unfed: bool,
-    /// A client is connected to it directly.
+    /// Whether a client is connected to it directly.
     pub(crate) has_client: bool,
 }
 
-/// Where a proxy is on the one way to become master.
+/// A proxy's step on the one way to become master.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, PartialOrd, Ord)]
 pub(crate) enum Phase {
     #[default]
     Idle,
     Acquiring,
-    /// It has an epoch, and looks at its server.
+    /// The proxy has an epoch, and inspects its server.
     Granted,
     Feeding,
     RecordingSession,
     Promoting,
     Capturing,
-    /// Its server is a live master that may go on.
+    /// The server is a live master that may continue.
     Resuming,
     RecordingLineage,
     Serving,
-    /// It serves those who are there, and nobody new: another cell is to take over.
+    /// The proxy finishes its requests and accepts no new ones, because another cell is to take over.
     Leaving,
-    /// The session is over. What was captured is still committed.
+    /// The session is over. The proxy still commits the bytes that it captured.
     Closing,
-    /// Its server is a master that has to be fed anew.
+    /// The server is a master that must become a replica and resync.
     Demoting,
 }
 
@@ -63,14 +63,14 @@ pub(crate) enum Phase {
 pub(crate) struct Proxy {
     pub(crate) phase: Phase,
     pub(crate) epoch: u8,
-    /// Ticks that it believes in its lease.
+    /// The ticks left of its lease, by its own count.
     pub(crate) lease: u8,
     /// The server's process and replid that the session is bound to.
     pub(crate) run: u8,
     pub(crate) replid: u8,
     /// The replid under which capture begins.
     pub(crate) capture_replid: u8,
-    /// What the journal held when the epoch was granted, with its last session record and replid.
+    /// The journal's bytes when the epoch was granted. The next two fields are its last session record and replid at that time.
     pub(crate) base: Stream,
     pub(crate) seen_run: u8,
     pub(crate) seen_replid: u8,
@@ -87,35 +87,35 @@ impl Proxy {
         matches!(self.phase, Phase::Serving | Phase::Leaving)
     }
 
-    /// Whether it takes requests.
+    /// Whether it accepts new requests.
     pub(crate) fn is_open(&self) -> bool {
         self.phase == Phase::Serving && self.is_capturing
     }
 }
 
-/// How far a client's request has come.
+/// The stage of a client's request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) enum Progress {
     #[default]
     NotSent,
-    /// It waits at the cell `door`, which does not serve.
+    /// The request waits at the cell `door`, which does not serve.
     AtDoor,
-    /// The cell `door` passes it on to `proxy`.
+    /// The cell `door` forwards the request to `proxy`.
     PassedOn,
-    /// `proxy` has sent it to its server.
+    /// `proxy` has sent the request to its server.
     Sent,
-    /// It was, by a session that is over: a write may still be executed.
+    /// A session sent the request and then ended. A write may still be executed.
     SentByEnded,
     Executed,
-    /// The barrier behind it was answered: the reply waits until the journal holds everything before `point`.
+    /// The request's barrier has its reply. The client's reply waits until the journal holds everything before `point`.
     Held,
     Released,
-    /// The client will never know.
+    /// The client will never get a reply.
     Lost,
 }
 
 impl Progress {
-    /// Whether a lease that is valid now, or a round that begins now, says anything about the reply (H14).
+    /// Whether a lease that is valid now, or a quorum round that begins now, confirms the reply (H14).
     fn may_be_confirmed(self, config: &Config) -> bool {
         let is_early = matches!(self, Progress::Sent | Progress::Executed);
         self == Progress::Held || (is_early && config.has(Bug::LeaseBeforeBarrier))
@@ -127,42 +127,42 @@ impl Progress {
 pub(crate) struct Request {
     pub(crate) progress: Progress,
     pub(crate) proxy: u8,
-    /// The cell that its client is connected to, if that one passed it on, plus one.
+    /// One more than the number of the standby cell that the client is connected to, or 0 if there is none.
     pub(crate) door: u8,
-    /// The cells that passed it on: a bit for each.
+    /// One bit for each cell that forwarded the request.
     pub(crate) passed_by: u8,
-    /// The server process that it was sent to.
+    /// The server process that the request was sent to.
     pub(crate) run: u8,
-    /// What it has to see: all that anybody had been told of when it was sent.
+    /// The writes that the reply must show: all that any client had seen when the request was sent.
     pub(crate) must_see: u8,
     pub(crate) sees: u8,
     pub(crate) point: u8,
-    /// After the barrier's answer the lease was valid, or a quorum said who writes (H14).
+    /// Whether, after the barrier's reply, the lease was valid or a quorum confirmed the writer (H14).
     pub(crate) is_confirmed: bool,
 }
 
-/// The world.
+/// One state of the world.
 #[derive(Clone, Copy, Hash, Debug, Default)]
 pub(crate) struct State {
     pub(crate) servers: [Server; 2],
     pub(crate) proxies: List<Proxy, 3>,
     pub(crate) journal: Journal,
-    /// What the leader has proposed, and what is not committed yet.
+    /// The entries that the leader has proposed and that are not committed yet.
     pub(crate) log: List<Message, 2>,
-    /// Messages may overtake each other, and be late by any time.
+    /// The messages in flight. They may arrive in any order, after any delay.
     pub(crate) network: List<Message, 8>,
     /// Writes first, then reads.
     pub(crate) requests: List<Request, 6>,
-    /// Replids given so far.
+    /// The number of replids created so far.
     pub(crate) replids: u8,
-    /// The proxies that have pinned the id of another cluster: a bit for each.
+    /// One bit for each proxy that has pinned the id of another cluster.
     pub(crate) misbound: u8,
     /// How often each fault may still happen.
     pub(crate) faults: [u8; FAULTS],
 }
 
 impl State {
-    /// Cell 0 serves epoch 1 and cell 1 follows, or nobody has ever served.
+    /// Returns the initial state. Cell 0 serves epoch 1 and cell 1 follows, or no cell has ever served.
     pub(crate) fn new(config: &Config) -> State {
         let mut state = State {
             faults: config.faults,
@@ -209,19 +209,19 @@ impl State {
         state
     }
 
-    /// The server that a proxy stands in front of.
+    /// Returns the server of a proxy.
     pub(crate) fn server_of(&self, proxy: usize) -> &Server {
         &self.servers[proxy % 2]
     }
 
-    /// How many messages of a kind a proxy has on their way, requests, entries and answers alike.
+    /// Counts a proxy's messages of one kind in flight, as requests, entries or responses.
     pub(crate) fn under_way(&self, proxy: usize, is_kind: impl Fn(&Body) -> bool) -> usize {
         let all = self.network.iter().chain(self.log.iter());
         all.filter(|m| m.proxy as usize == proxy && is_kind(&m.body))
             .count()
     }
 
-    /// Nothing that the session of `proxy` held is released, and its clients' connections close.
+    /// Closes the client connections of `proxy`. None of its held replies is released.
     pub(crate) fn lose_clients(&mut self, proxy: usize, config: &Config) {
         for request in self.requests.iter_mut().filter(|r| r.proxy as usize == proxy) {
             let is_sent_again = request.door > 0 && config.has(Bug::ForwardsAgain);
@@ -234,7 +234,7 @@ impl State {
         }
     }
 
-    /// The session of `proxy` is over, and it waits for no answer any more.
+    /// Ends the session of `proxy`, which then waits for no response.
     pub(crate) fn end_session(&mut self, proxy: usize, config: &Config) {
         self.lose_clients(proxy, config);
         self.proxies[proxy] = Proxy::default();
@@ -245,7 +245,8 @@ impl State {
         }
     }
 
-    /// The process of `proxy` is gone, with the connections of those whose requests it passed on, and with its right to renew a claim.
+    /// Ends the process of `proxy`. The clients that it was forwarding lose their connections, and it loses the holder's right to claim
+    /// again at once.
     pub(crate) fn end_process(&mut self, proxy: usize, config: &Config) {
         self.end_session(proxy, config);
         self.misbound &= !(1 << proxy);
@@ -259,7 +260,7 @@ impl State {
         }
     }
 
-    /// A quorum has vouched for `proxy` in a round that was begun when the barriers of `covers` had been answered.
+    /// Confirms the requests in `covers`. A quorum has confirmed `proxy` in a round that began after their barriers had their replies.
     pub(crate) fn confirm(&mut self, proxy: usize, covers: u8, config: &Config) {
         for (at, request) in self.requests.iter_mut().enumerate() {
             let is_covered = covers >> at & 1 == 1 && request.proxy as usize == proxy;
@@ -267,7 +268,7 @@ impl State {
         }
     }
 
-    /// The requests whose reply a round that begins now would confirm.
+    /// Returns the requests whose replies a round would confirm if it began now.
     pub(crate) fn covered(&self, proxy: usize, config: &Config) -> u8 {
         let counts = |r: &Request| !r.is_confirmed && r.progress.may_be_confirmed(config);
         let own = |request: &Request| request.proxy as usize == proxy && counts(request);
@@ -275,7 +276,7 @@ impl State {
         requests.fold(0, |all, (at, request)| all | u8::from(own(request)) << at)
     }
 
-    /// The same moment, without what can't make a difference any more: so that moments which differ in nothing else are one.
+    /// Clears everything that can no longer matter, so that equivalent states become equal.
     pub(crate) fn normalized(mut self, config: &Config) -> State {
         let proxies = self.proxies;
         for request in self.requests.iter_mut() {
@@ -292,7 +293,7 @@ impl State {
                 (message.lease, message.covers) = (0, 0);
             }
         }
-        // A request of an epoch that is over changes nothing, and nobody waits for its answer.
+        // Drop the messages that have no receiver and change nothing: responses, and requests of an epoch that is over.
         let keeps_old = config.has(Bug::AdmitsAtProposal);
         let oldest = self.journal.epoch + u8::from(self.journal.is_released);
         self.network.retain(|message| {
@@ -313,7 +314,7 @@ impl State {
     }
 }
 
-/// Keeps only what the request's progress makes use of.
+/// Clears the fields that the request does not use at its current stage.
 fn forget_details(request: &mut Request) {
     let old = *request;
     let kept = Request {

@@ -1,7 +1,7 @@
-//! What can happen next: every step that the world can take from a moment.
+//! Lists every step that the world can take from a state.
 //!
-//! Each part of the world has its file, in the order of a write: [`clients`], [`session`], [`journal`], [`servers`]; and how a
-//! cell comes to serve, [`takeover`].
+//! Each part of the world has a file, in the order of a write: [`clients`], [`session`], [`journal`] and [`servers`]. [`takeover`] has the
+//! steps by which a cell starts to serve.
 
 mod clients;
 mod journal;
@@ -14,12 +14,12 @@ use crate::message::{Body, Message};
 use crate::state::{Phase, Proxy, State};
 use std::fmt;
 
-/// Who does something.
+/// The actor of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Who {
     Time,
     Journal,
-    /// The journal, with a message of this proxy.
+    /// The journal, when it handles a message of this proxy.
     JournalFor(u8),
     Server(usize),
     Cell(usize),
@@ -40,7 +40,7 @@ impl fmt::Display for Who {
     }
 }
 
-/// A step, and the moment after it.
+/// A step, and the state after it.
 pub(crate) struct Step {
     pub(crate) who: Who,
     pub(crate) what: &'static str,
@@ -48,7 +48,7 @@ pub(crate) struct Step {
     pub(crate) next: State,
 }
 
-/// All steps from `state`, always in the same order.
+/// Appends all steps from `state`, always in the same order.
 pub(crate) fn steps(state: &State, config: &Config, steps: &mut Vec<Step>) {
     let mut all = Steps { state, config, steps };
     all.time();
@@ -77,7 +77,7 @@ impl Steps<'_> {
         });
     }
 
-    /// The moment after a fault that may still happen, for the fault to be done to it.
+    /// Returns a copy of the state with one `fault` used up, or `None` if none is left. The caller applies the fault's effect.
     fn fault(&self, fault: Fault) -> Option<State> {
         let mut next = *self.state;
         let left = &mut next.faults[fault as usize];
@@ -90,14 +90,14 @@ impl Steps<'_> {
         self.mark_as_fault();
     }
 
-    /// The last step was a fault.
+    /// Marks the last step as a fault.
     fn mark_as_fault(&mut self) {
         if let Some(step) = self.steps.last_mut() {
             step.is_fault = true;
         }
     }
 
-    /// `proxy` sends a request to the journal, after what `next` has of the step already.
+    /// Adds a step in which `proxy` sends a request to the journal. `next` already holds the step's other changes.
     fn send(&mut self, proxy: usize, what: &'static str, mut next: State, body: Body) {
         let requests = next.network.iter().filter(|m| !m.body.is_answer()).count();
         if requests >= self.config.messages as usize {
@@ -118,7 +118,7 @@ impl Steps<'_> {
         self.add(Who::Cell(proxy), what, next);
     }
 
-    /// One clock for all: what differs between clocks is a matter of the lease's margin.
+    /// Advances the one clock that all share. The lease's margin covers the differences between real clocks.
     fn time(&mut self) {
         // The renewals of a healthy proxy whose replay hangs are never late, so only that proxy can end its lease.
         let renews = |(at, proxy): (usize, &Proxy)| {

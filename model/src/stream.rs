@@ -1,4 +1,4 @@
-//! The bytes of a replication stream, each write one byte with a name.
+//! Models a replication stream. Each write is one byte, whose value identifies the write.
 //!
 //! The protocol compares a checksum of all bytes before an offset, the *chain*. The model compares the bytes themselves.
 
@@ -8,10 +8,10 @@ use std::fmt;
 pub(crate) const NOISE: u8 = 9;
 /// Bytes of another history.
 pub(crate) const FOREIGN: u8 = 15;
-/// Bytes of a stream at most.
+/// The maximum length of a stream.
 const MAX: u8 = 7;
 
-/// Up to seven bytes: four bits hold their number, four more each of them.
+/// Up to seven bytes. The lowest four bits hold the length, and each further four bits hold one byte.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, PartialOrd, Ord)]
 pub(crate) struct Stream(u32);
 
@@ -29,7 +29,7 @@ impl Stream {
         self.0 = (self.0 + 1) | u32::from(byte) << (4 + 4 * self.len());
     }
 
-    /// The first `len` bytes, or all if there are fewer.
+    /// Returns the first `len` bytes, or all if there are fewer.
     pub(crate) fn prefix(self, len: u8) -> Stream {
         let len = len.min(self.len());
         let bits = (1_u64 << (4 + 4 * len)) - 16;
@@ -44,7 +44,7 @@ impl Stream {
         (0..self.len()).filter(|at| self.get(*at) == byte).count()
     }
 
-    /// What somebody sees who reads everything: a bit for each write, and one for foreign bytes.
+    /// Returns what a read of the whole dataset sees: a bit for each write, and one for foreign bytes.
     pub(crate) fn effects(self) -> u8 {
         (0..self.len()).fold(0, |seen, at| {
             seen | match self.get(at) {

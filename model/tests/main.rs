@@ -1,10 +1,10 @@
-//! The protocol holds in each of these worlds, in every moment that can be reached; and it does not once a rule is broken.
+//! The guarantees hold in every reachable state of these worlds, and fail once a rule is broken.
 //!
-//! Each world is searched to its end, and each takes a few seconds at most. README.md says what the words mean.
+//! Each world is searched completely, in a few seconds at most. README.md explains the settings.
 
 use redoubt_model::{Bug, Config, Outcome, search};
 
-/// Moments at most: no world here has as many.
+/// The limit on states. Every world here has fewer.
 const STATES_MAX: usize = 4_000_000;
 
 fn searched(world: &str) -> Outcome {
@@ -12,7 +12,7 @@ fn searched(world: &str) -> Outcome {
     search(&config, STATES_MAX)
 }
 
-/// Returns all that was seen, for who wants to know what happened in it.
+/// Asserts that the world has no counterexample. Returns the outcome, so that the caller can check which steps happened.
 fn holds(world: &str) -> Outcome {
     let outcome = searched(world);
     if let Some(counterexample) = &outcome.counterexample {
@@ -148,7 +148,8 @@ fn a_promoted_server_has_no_client_of_its_own() {
     assert!(outcome.taken["gets a client of its own"] > 0 && outcome.taken["promotes its server"] > 0);
 }
 
-/// A world with a broken rule, and words of what is wrong in it. Only what clients can see counts, but where that takes too long to find.
+/// Worlds with a broken rule, each with words from the expected violation. The violation is one that clients can see, unless that takes too
+/// long to find.
 const BROKEN: &[(&str, &str)] = &[
     (
         "bug=admits_at_proposal lost=1 writes=2 reads=0 clients_only=1",
@@ -224,7 +225,7 @@ const BROKEN: &[(&str, &str)] = &[
     ),
 ];
 
-/// Rules without which the promise still holds, since another one says the same: second belts.
+/// Worlds that break a redundant rule. The guarantees still hold, because another rule covers the same case.
 const BELTS: &[&str] = &[
     "bug=resumes_any_process server=1 reads=0 messages=1",
     "bug=records_after_promotion proxy=1 reads=0",

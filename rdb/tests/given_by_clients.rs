@@ -1,10 +1,10 @@
-//! What a file holds can be given to an empty server by an ordinary client, and means the same there.
+//! An ordinary client can load the contents of an RDB file into an empty server, which then holds the same data.
 
 use crate::common;
 use crate::common::{Answer, Client, Server, fill, read};
 use redoubt_rdb::{Item, KeyItem, RdbReader, empty_dump};
 
-/// Gives the server a hash by field, and anything else as it was serialized.
+/// Writes one key to the server: field by field for a hash whose fields may expire, and otherwise with RESTORE.
 fn give_key(c: &mut Client, key: &KeyItem<'_>) {
     c.run(&format!("SELECT {}", key.db.get()));
     let expires = key.expires_at_ms.unwrap_or(0).to_string();
@@ -65,7 +65,7 @@ fn given(name: &str, small: Option<u32>) {
     assert_eq!(same.digest, summary.digest, "{name}");
     assert_eq!((same.keys, same.functions), (summary.keys, summary.functions));
     assert_eq!(hashes > 0, fill::has_field_expiry(name), "{name}");
-    // A server tells whether it reads a version before it looks at the value.
+    // A server checks a dump's version before its value, so the error shows whether it reads that version.
     for (version, answer) in [
         (summary.version, "Bad data format"),
         (9999, "version or checksum"),

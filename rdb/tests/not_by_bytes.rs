@@ -1,4 +1,4 @@
-//! Servers that hold the same and write it down in different ways; and what servers load though it is not in order.
+//! Tests equal data that servers serialize differently, and irregular files that servers still load.
 
 use crate::common::{Answer, Server, read, until};
 use redoubt_rdb::Sketch;
@@ -21,7 +21,7 @@ fn counting_a_hyperloglog_changes_no_meaning() {
     }
 }
 
-/// Vectors of every quantization, with and without attributes and a projection.
+/// Writes vectors of every quantization, with and without attributes and a projection.
 fn vectors(server: &Server) {
     let mut c = server.client();
     for i in 0..200 {
@@ -67,7 +67,7 @@ fn a_vector_set_is_its_elements_and_not_the_graph_that_finds_them() {
     }
 }
 
-/// The RDB `rdb` with `from`, which is there once, replaced, and without a checksum.
+/// Returns `rdb` with its only occurrence of `from` replaced by `to`, and with a zero checksum.
 fn changed(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     let at: Vec<_> = rdb
         .windows(from.len())
@@ -80,7 +80,8 @@ fn changed(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     [&rdb[..at], to, &rdb[at + from.len()..end], &[0; 8]].concat()
 }
 
-/// As release candidates of Redis 5.0 left them behind, which are loaded and passed on ever since, but for Valkey 9.1: that refuses the file.
+/// Release candidates of Redis 5.0 wrote such streams. Later servers load them and keep the wrong length, except Valkey 9.1, which refuses
+/// the file.
 #[test]
 fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
     for name in ["redis-7.0", "redis-7.4.1", "redis-8.6.2", "valkey-8.1.8"] {
@@ -91,7 +92,7 @@ fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
         }
         c.run("XGROUP CREATE stream g 0");
         let right = server.save();
-        // Its length, the last and the first id.
+        // These bytes are the stream's length, last id and first id.
         let wrong = changed(
             &right,
             &[3, 3, 0x40, 77, 1, 0x40, 77],
@@ -105,8 +106,8 @@ fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
     }
 }
 
-/// What a module keeps of a key stands in front of it. Nobody has such a module here: the bytes are made from Redis' source, and the server
-/// says whether they are right.
+/// A module's metadata precedes its key. No such module is available here, so the bytes follow Redis' source, and the server confirms them
+/// by loading the file.
 #[test]
 fn what_modules_keep_of_a_key_is_passed_by() {
     let name = "redis-8.6.2";
@@ -116,7 +117,7 @@ fn what_modules_keep_of_a_key_is_passed_by() {
     c.run("SET other 1");
     let plain = server.save();
     let key = b"\0\x03key\x05value";
-    // Two classes, of which the server may do without: an unsigned number, a string and a double; and a number.
+    // Two classes that the server may ignore. The first has an unsigned number, a string and a double. The second has a number.
     let class = |name: u8| [1, name, 0, 0];
     let metadata = [
         &[243, 2][..],
@@ -154,8 +155,7 @@ fn what_modules_keep_of_a_key_is_passed_by() {
     assert_eq!(restored, 2);
 }
 
-/// Whatever a random client does to a master, its replica holds the same, and so do their RDBs; only a sketch of each is needed to name a key
-/// that somebody tampered with.
+/// A replica holds the same data as its master, and so do their RDB files. A sketch of each file is enough to name a key that differs.
 #[test]
 fn a_replica_means_what_its_master_does_and_a_key_that_differs_is_named() {
     for name in ["redis-7.0", "redis-8.6.2", "valkey-9.1.2"] {
@@ -170,7 +170,7 @@ fn a_replica_means_what_its_master_does_and_a_key_that_differs_is_named() {
         until("the replica has all", || {
             r.ask(&["GET", "last"]) == Answer::Text(b"1".to_vec())
         });
-        // On the replica alone.
+        // This changes the cached count on the replica only.
         r.run("PFCOUNT hll:small");
         let sketch = |rdb: &[u8]| {
             let mut sketch = Sketch::default();

@@ -1,8 +1,8 @@
-//! Files of real servers: what they mean is the same whatever the server keeps it in, and nothing else is.
+//! Tests the files of real servers. Equal data has the same meaning in every encoding, and different data has a different meaning.
 
 use crate::common::{Server, VERSIONS, fill, read};
 
-/// Everything that the server `name` can hold.
+/// Starts the server `name`, and fills it with every kind of data that it supports.
 fn filled(name: &str, small: Option<u32>) -> Server {
     let server = Server::start(name, None, small, &[]);
     let mut c = server.client();
@@ -16,7 +16,7 @@ fn filled(name: &str, small: Option<u32>) -> Server {
     server
 }
 
-/// For each version: as filled, filled with other thresholds, and each loaded with other thresholds.
+/// Asserts that the meaning is the same with default and with other encoding thresholds, also after a load under different thresholds.
 fn same_in_any_encoding(name: &str) {
     let rdb = filled(name, None).save();
     let summary = read(&rdb, 64 * 1024);
@@ -35,7 +35,7 @@ fn same_in_any_encoding(name: &str) {
         assert_eq!(read(&rdb, cut), summary, "cut at {cut}");
     }
     if name != "redis-6.2.5" {
-        // Nothing is alike in the two files, but what they mean.
+        // The two files differ in their encodings, and so in size.
         assert!(
             other.len() > rdb.len() * 11 / 10,
             "{} and {}",
@@ -50,7 +50,7 @@ fn same_in_any_encoding(name: &str) {
     }
 }
 
-/// Panics with the keys that differ.
+/// Asserts that two files have the same meaning. The message lists the keys that differ.
 fn assert_same(name: &str, one: &[u8], other: &[u8]) {
     let (a, b) = (read(one, 1 << 20), read(other, 1 << 20));
     if a.meaning == b.meaning {
@@ -61,7 +61,7 @@ fn assert_same(name: &str, one: &[u8], other: &[u8]) {
     panic!("{name}: {:?} and {:?} differ in {differ:?}", a.server, b.server);
 }
 
-/// The keys that differ.
+/// Returns the keys that differ.
 fn differing(one: &[u8], other: &[u8]) -> Vec<String> {
     let keys = |rdb: &[u8]| {
         let mut keys = std::collections::BTreeMap::new();
@@ -173,7 +173,7 @@ fn servers_since_7_0_say_the_same_of_the_same() {
     }
 }
 
-/// Each changes one thing that a client could see, and each gives another digest than all others.
+/// Commands that each change one thing that a client can see. Each must give a different digest.
 const CHANGES: [&str; 24] = [
     "SET change:new 1",
     "SET change:string w",

@@ -1,4 +1,4 @@
-//! Digests that earlier versions stored with their bases and archives are still those of the same files.
+//! A file still gets the digest that earlier versions stored with their bases and archives.
 
 use crate::common::read;
 

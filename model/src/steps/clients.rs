@@ -1,7 +1,7 @@
-//! Clients' requests: to a cell, perhaps on to the one that serves, to its server, and the reply back, held until it may leave.
+//! The steps of a client's request: to a cell, perhaps on to the serving cell, and to its server. The reply is held until it may leave.
 //!
-//! A reply that leaves is taken to be with its client at once. One that is late, or that another cell passes on, tells the client nothing
-//! else: what the client had to see was settled when it asked.
+//! A released reply reaches its client at once. A late or forwarded reply would change nothing, because the writes that it must show were
+//! fixed when the request was sent.
 
 use super::servers::SERVER_BYTES_MAX;
 use super::{Steps, Who};
@@ -31,7 +31,7 @@ impl Steps<'_> {
         self.add(Who::Client(at), what, next);
     }
 
-    /// A client connects to any cell. Requests of a kind differ in nothing, so they are sent in order.
+    /// Sends a request to any cell. Requests of one kind are interchangeable, so they are sent in order.
     fn ask(&mut self, at: usize) {
         let is_first = at == 0 || at == self.config.writes as usize;
         if !is_first && self.state.requests[at - 1].progress == Progress::NotSent {
@@ -83,7 +83,8 @@ impl Steps<'_> {
         }
     }
 
-    /// A replica promises its own clients nothing, and refuses their writes. A master answers them at once, and no gate holds the reply (H27).
+    /// Sends a request directly to a master, which replies at once, with no gate to hold the reply (H27). A replica is left out: it
+    /// guarantees its direct clients nothing, and refuses their writes.
     fn ask_directly(&mut self, at: usize, request: Request) {
         for (number, server) in self.state.servers.into_iter().enumerate() {
             if server.has_client && server.is_master && server.data.len() < SERVER_BYTES_MAX {
@@ -124,7 +125,7 @@ impl Steps<'_> {
         self.pass_on(at, door);
     }
 
-    /// To the writer, as this cell last heard: that may be any cell that ever was the writer.
+    /// Forwards a request to the writer that this cell last heard of. That may be any cell that ever was the writer.
     fn pass_on(&mut self, at: usize, from: usize) {
         let request = self.state.requests[at];
         for to in 0..self.state.proxies.len() {
@@ -208,7 +209,7 @@ impl Steps<'_> {
         self.add(Who::Client(at), "is executed", next);
     }
 
-    /// The reply is there, and one answer of the server tells its role, its replid and its offset.
+    /// Answers the barrier. The request's reply has arrived, and a single reply of the server gives its role, replid and offset.
     fn answer_barrier(&mut self, at: usize) {
         let cell = self.state.requests[at].proxy as usize;
         let (proxy, server) = (self.state.proxies[cell], *self.state.server_of(cell));

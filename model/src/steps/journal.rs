@@ -1,4 +1,4 @@
-//! The way of a message: to the leader, into the log, committed and applied, and the answer back.
+//! The steps of a message: the leader proposes it, the journal commits and applies it, and the response returns.
 
 use super::{Steps, Who};
 use crate::config::{Bug, Fault};
@@ -30,7 +30,7 @@ impl Steps<'_> {
         self.commit();
     }
 
-    /// A new leader keeps a part of what is not committed.
+    /// Changes the leader. The new leader keeps any prefix of the uncommitted entries.
     fn change_leader(&mut self) {
         for kept in 0..=self.state.log.len() {
             let Some(mut next) = self.fault(Fault::LeaderChange) else {
@@ -57,7 +57,7 @@ impl Steps<'_> {
         if !self.config.has(Bug::AdmitsAtProposal) {
             return true;
         }
-        // The only check then: by what the journal would be if all that was proposed were applied.
+        // With this bug, the only check is here, against the journal as it would be with all proposals applied.
         let mut expected = *journal;
         for entry in log.iter() {
             expected.apply(entry, self.config);
@@ -102,7 +102,7 @@ impl Steps<'_> {
         );
     }
 
-    /// A proxy takes an answer.
+    /// Delivers a response to its proxy.
     fn answer(&mut self, answer: &Message, mut next: State) {
         let at = answer.proxy as usize;
         let phase = next.proxies[at].phase;
@@ -157,13 +157,14 @@ impl Steps<'_> {
                 next.proxies[at].phase = Phase::Serving;
                 "hears that its history is named, and serves"
             }
-            // A record that was sent twice.
+            // The response to a record that was sent twice.
             _ => "hears nothing new",
         };
         self.add(Who::Cell(at), what, next);
     }
 
-    /// A success that was asked for late enough keeps the lease, and confirms what was held then.
+    /// Handles a success. It extends the lease if the request was recent enough, and confirms the replies that were held when the request
+    /// was sent.
     fn keep_lease(&self, at: usize, answer: &Message, next: &mut State) {
         let renewed = match (answer.lease, self.config.has(Bug::LeaseFromAnswer)) {
             (_, true) => self.config.lease,

@@ -1,15 +1,15 @@
-//! Servers, and the replay that feeds those which are replicas.
+//! The steps of servers, and of the replays that feed the replicas.
 
 use super::{Steps, Who};
 use crate::config::Fault;
 use crate::state::{Server, State};
 use crate::stream::{FOREIGN, NOISE, Stream};
 
-/// Bytes that a server writes at most: a stream has room for a few more.
+/// The most bytes that a server writes. It is below the capacity of a stream.
 pub(super) const SERVER_BYTES_MAX: u8 = 6;
 
 impl Server {
-    /// `REPLICAOF NO ONE`: the numbering goes on, under a new name.
+    /// Models `REPLICAOF NO ONE`: the offsets continue under a new replid.
     pub(super) fn promote(&mut self, new_replid: u8) {
         self.is_master = true;
         (self.second_replid, self.second_end) = (self.replid, self.offset);
@@ -23,7 +23,7 @@ impl Server {
         self.offset += 1;
     }
 
-    /// The same server, killed and started again as a replica with the first `kept` bytes of what it had.
+    /// Returns this server after a kill and a restart, as a replica with the first `kept` bytes of its data.
     fn restarted(&self, kept: u8) -> Server {
         let fresh = Server {
             run: self.run + 1,
@@ -61,7 +61,8 @@ impl Steps<'_> {
         self.outsiders(at);
     }
 
-    /// The replay answers a PSYNC with the newest replid, closes a link where that began, and feeds (H15).
+    /// Adds a replica's next step. Its replay answers a PSYNC with the newest replid, closes a link where a newer replid begins, and sends
+    /// the stream (H15).
     fn replica(&mut self, at: usize) {
         let (server, journal) = (self.state.servers[at], &self.state.journal);
         if server.is_unfed {
@@ -162,7 +163,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Somebody else gives the server orders (H9).
+    /// Adds the faults in which an outsider sends `REPLICAOF` to the server (H9).
     fn outsiders(&mut self, at: usize) {
         for foreign in 0..3 {
             let Some(mut next) = self.fault(Fault::Elsewhere) else {

@@ -1,4 +1,4 @@
-//! A session: capture, append, the lease, and how it ends.
+//! The steps of a session: capture, append, renewal of the lease, and the session's end.
 
 use super::{Steps, Who};
 use crate::config::{Bug, Fault};
@@ -20,7 +20,7 @@ impl Steps<'_> {
             self.pause(at);
         }
         let may_end = match proxy.phase {
-            // In time or not: whoever has no answer by then, and what is not committed by then, is given up.
+            // The session may end at any time. It then abandons the replies that are held and the bytes that are not committed.
             Phase::Leaving | Phase::Closing if !self.config.is_calm => true,
             Phase::Leaving | Phase::Closing => {
                 let is_paused = self.state.server_of(at).is_paused;
@@ -33,7 +33,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Once all have their answers, the server need not write any more. What it wrote up to then is still captured.
+    /// Pauses the server's writes once all clients have their replies. The proxy still captures the earlier writes.
     fn pause(&mut self, at: usize) {
         if self.config.pauses && !self.state.server_of(at).is_paused && !self.owes(at) {
             let mut next = *self.state;
@@ -42,7 +42,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Whether a client still waits for its answer, or bytes for their commit.
+    /// Whether a client still waits for its reply, or bytes are not committed yet.
     fn owes(&self, at: usize) -> bool {
         let (proxy, server) = (&self.state.proxies[at], self.state.server_of(at));
         if server.is_paused && server.offset > proxy.captured.len() {
@@ -57,7 +57,7 @@ impl Steps<'_> {
         clients || proxy.committed < proxy.captured.len()
     }
 
-    /// Asked for only where it can matter: the lease lapsed, or a reply waits for a quorum's word.
+    /// Renews the lease, but only where that can matter: the lease has lapsed, or a reply waits for a quorum round.
     fn renew(&mut self, at: usize) {
         let waits = |r: &Request| {
             let is_executed = matches!(r.progress, Progress::Executed | Progress::Held);
@@ -136,7 +136,7 @@ impl Steps<'_> {
         }
     }
 
-    /// Another cell is to take over. Nobody new comes in, and those who are there get their answers.
+    /// Begins a handover to another cell. The proxy accepts no new requests, and answers those that it has.
     fn hand_over(&mut self, at: usize) {
         let Proxy { phase, epoch, .. } = self.state.proxies[at];
         if phase != Phase::Serving {
@@ -156,8 +156,8 @@ impl Steps<'_> {
         self.add_fault(Who::Cell(at), "is asked to hand over", next);
     }
 
-    /// The session is over at once, since its server is not the one that it was bound to. What was captured is still committed before
-    /// the lease is given back.
+    /// Ends the session at once, because the server is not the one that it was bound to. The proxy still commits the captured bytes before
+    /// it releases the lease.
     pub(super) fn server_changed(&mut self, at: usize, what: &'static str, mut next: State) {
         let proxy = next.proxies[at];
         if proxy.committed == proxy.captured.len() {
@@ -174,7 +174,7 @@ impl Steps<'_> {
         self.add(Who::Cell(at), what, next);
     }
 
-    /// First the session ends, then the lease: the other way round another cell might serve already.
+    /// Ends the session, and then releases the lease. In the opposite order, another cell could serve while the session still runs.
     pub(super) fn give_back(&mut self, at: usize, what: &'static str, mut next: State) {
         let epoch = next.proxies[at].epoch;
         next.end_session(at, self.config);
@@ -183,7 +183,7 @@ impl Steps<'_> {
     }
 }
 
-/// Nobody waits for the answer: a lease that is not given back lapses.
+/// Sends a release. No proxy waits for the response, because the lease lapses anyway if the release is lost.
 fn push_release(next: &mut State, epoch: u8) {
     next.network.push(Message {
         proxy: NOBODY,

@@ -1,6 +1,7 @@
-//! The one way to become master, from a proxy without an epoch to one that serves.
+//! The steps of the one way to become master, from a proxy without an epoch to a proxy that serves.
 //!
-//! The proxy's own last check before `REPLICAOF NO ONE` is left out: nothing may rest on it, since the server can change behind it.
+//! The proxy's last check before `REPLICAOF NO ONE` is left out. No guarantee may depend on it, because the server can change after the
+//! check.
 
 use super::servers::new_replid;
 use super::{Steps, Who};
@@ -8,7 +9,8 @@ use crate::config::{Bug, Config, Fault};
 use crate::message::Body;
 use crate::state::{Phase, Proxy, Server, State};
 
-/// Whether a live master may go on: the session record `run` names it, and it is at the journal's last replid or one step behind.
+/// Whether a live master may continue. The session record `run` must name it. Its replid must be the journal's last, or follow that replid
+/// at the tail.
 fn may_resume(server: &Server, run: u8, replid: u8, tail: u8, config: &Config) -> bool {
     let is_recorded = run == server.run || config.has(Bug::ResumesAnyProcess);
     let is_next = server.second_replid == replid && server.second_end == tail;
@@ -102,7 +104,7 @@ impl Steps<'_> {
         }
     }
 
-    /// With the epoch, the tail is final: what is to be done with the server is decided now.
+    /// Decides what to do with the server. The proxy has the epoch, so the tail is final.
     fn choose(&mut self, at: usize) {
         let (server, mut next) = (*self.state.server_of(at), *self.state);
         let proxy = &mut next.proxies[at];
@@ -175,7 +177,7 @@ impl Steps<'_> {
         self.add(Who::Cell(at), "promotes its server", next);
     }
 
-    /// `PSYNC X N+1`: only `+CONTINUE` will do.
+    /// Begins capture with `PSYNC X N+1`, and accepts only `+CONTINUE`.
     fn capture_begins(&mut self, at: usize) {
         let (proxy, server) = (self.state.proxies[at], *self.state.server_of(at));
         let (tail, resumes) = (proxy.base.len(), proxy.phase == Phase::Resuming);

@@ -1,13 +1,13 @@
-//! A dataset of every type in small and large, by commands whose effects no clock decides.
+//! Fills a server with small and large values of every type, using commands whose effects do not depend on the clock.
 
 use super::Client;
 
-/// Whether the server `name` has functions, and streams that say what was ever added.
+/// Whether the server `name` has functions, and streams that count the entries ever added.
 pub fn has_functions(name: &str) -> bool {
     name != "redis-6.2.5"
 }
 
-/// Whether fields of the server `name`'s hashes may expire.
+/// Whether the server `name` supports the expiry of hash fields.
 pub fn has_field_expiry(name: &str) -> bool {
     [
         "redis-7.4.1",
@@ -19,7 +19,7 @@ pub fn has_field_expiry(name: &str) -> bool {
     .contains(&name)
 }
 
-/// Bytes that no compression makes shorter.
+/// Returns incompressible bytes.
 pub fn noise(bytes: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
@@ -31,7 +31,7 @@ pub fn noise(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|_| next()).collect()
 }
 
-/// What all servers since 7.0 hold alike after it.
+/// Writes the data that all servers since 7.0 hold identically.
 pub fn common(c: &mut Client) {
     strings(c);
     collections(c, "small", 7);
@@ -120,12 +120,12 @@ fn collections(c: &mut Client, name: &str, count: u64) {
             &e,
         ]);
     }
-    // A set of numbers that fits in 16 bits each, and one element that needs a node of its own.
+    // A set of 16-bit integers, and a list element that needs a node of its own.
     c.run(&format!("SADD tiny:{name} 1 -2 300"));
     c.call(&[b"RPUSH", format!("list:{name}").as_bytes(), &noise(100_000)]);
 }
 
-/// Few elements and many, counted and not.
+/// Writes small and large HyperLogLogs, with and without a cached count.
 fn hyperloglogs(c: &mut Client) {
     c.run("PFADD hll:empty");
     c.run("PFADD hll:small a b c");
@@ -161,7 +161,7 @@ fn streams(c: &mut Client) {
         ("b", 2013, 1_700_000_001_000, 7),
         ("a", 2024, 1_700_000_002_000, 2),
     ] {
-        // An id that is there: each has one of five remainders, found by a range of ten.
+        // Look up an id that exists. The ids are about ten apart, with one of five remainders.
         let begin = 1_000_000 + id;
         let super::Answer::Many(found) = c.run(&format!("XRANGE stream:large {begin} + COUNT 1")) else {
             panic!("no range");
@@ -183,7 +183,7 @@ fn streams(c: &mut Client) {
     c.run("XADD stream:one 1-18446744073709551615 a c");
 }
 
-/// What servers hold alike that have it.
+/// Loads two function libraries, which all servers with functions hold identically.
 pub fn functions(c: &mut Client) {
     for name in ["one", "two"] {
         let code = format!(
@@ -194,7 +194,7 @@ pub fn functions(c: &mut Client) {
     }
 }
 
-/// What servers hold alike that have it.
+/// Writes hashes with expiring fields, which all servers with that feature hold identically.
 pub fn field_expiry(c: &mut Client) {
     for (name, count) in [("small", 7), ("large", 1500)] {
         for i in 0..count {
@@ -207,7 +207,7 @@ pub fn field_expiry(c: &mut Client) {
             }
         }
     }
-    // All that expired is persistent again: nothing is left of it.
+    // This hash's only expiry is removed again, and must leave no trace.
     c.run("HSET times:none a 1 b 2");
     c.run("HPEXPIREAT times:none 4000000000000 FIELDS 1 a");
     c.run("HPERSIST times:none FIELDS 1 a");

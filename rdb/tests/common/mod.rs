@@ -1,4 +1,4 @@
-//! Stock servers on loopback, each in a temporary directory, ended by pid when dropped.
+//! Runs stock servers on loopback, each in a temporary directory. Dropping a server kills its process.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -17,7 +17,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(30);
 const NAP: Duration = Duration::from_millis(20);
 
-/// All servers that are tested: the one of the system, and those that `make versions` fetched.
+/// All servers that are tested: the system's own, and those that `make versions` fetches.
 pub const VERSIONS: [&str; 9] = [
     "redis-6.2.5",
     "redis-7.0",
@@ -30,20 +30,20 @@ pub const VERSIONS: [&str; 9] = [
     "valkey-9.1.2",
 ];
 
-/// The program of the server `name`.
+/// Returns the executable of the server `name`.
 fn program(name: &str) -> PathBuf {
     if name == "redis-7.0" {
         return "redis-server".into();
     }
     let (kind, _) = name.split_once('-').unwrap();
     let below = Path::new("servers").join(name).join(format!("{kind}-server"));
-    // A test lies in TARGET/PROFILE/deps, what was fetched in TARGET/servers.
+    // A test binary is in TARGET/PROFILE/deps, and the fetched servers are in TARGET/servers.
     let exe = std::env::current_exe().unwrap();
     let found = exe.ancestors().map(|dir| dir.join(&below)).find(|p| p.is_file());
     found.unwrap_or_else(|| panic!("{name} is not there: `make versions` fetches it"))
 }
 
-/// A server's answer.
+/// A server's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Text(Vec<u8>),
@@ -105,13 +105,13 @@ impl Client {
         }
     }
 
-    /// The answer, which may be an error.
+    /// Sends a command and returns its reply, which may be an error.
     pub fn ask<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Answer {
         self.send(args);
         self.answer()
     }
 
-    /// The answer to a command that must succeed.
+    /// Sends a command that must succeed, and returns its reply.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Answer {
         let answer = self.ask(args);
         if let Answer::Error(error) = &answer {
@@ -127,13 +127,13 @@ impl Client {
         answer
     }
 
-    /// The same for words that are separated by spaces.
+    /// Like `call`, for a command whose words are separated by spaces.
     pub fn run(&mut self, words: &str) -> Answer {
         self.call(&words.split(' ').collect::<Vec<_>>())
     }
 }
 
-/// A server that ends with its owner.
+/// A server process that is killed on drop.
 pub struct Server {
     child: Child,
     pub port: u16,
@@ -148,10 +148,9 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts the server `name` on a copy of the file `rdb`, if any. A packed list has `small` elements at most, if
-    /// that is said.
+    /// Starts the server `name` on a copy of the file `rdb`, if any. `small` limits the number of elements in a packed encoding.
     pub fn start(name: &str, rdb: Option<&[u8]>, small: Option<u32>, args: &[&str]) -> Server {
-        // Another process may take the port between the two: then the server exits, and another is tried.
+        // Another process may take the port before the server binds it. The server then exits, and the loop tries another port.
         for _ in 0..10 {
             let port = redoubt_env::ports::free_port();
             let dir = tempfile::tempdir().unwrap();
@@ -197,7 +196,7 @@ impl Server {
         Client(BufReader::new(stream))
     }
 
-    /// The file that SAVE writes.
+    /// Runs SAVE and returns the RDB file.
     pub fn save(&self) -> Vec<u8> {
         self.client().run("SAVE");
         std::fs::read(self.dir.path().join("dump.rdb")).unwrap()
@@ -213,7 +212,7 @@ fn loaded(port: u16) -> bool {
     Client(BufReader::new(stream)).ask(&["PING"]) == Answer::Text(b"PONG".to_vec())
 }
 
-/// The settings that decide about encodings, for `small` elements at most.
+/// Returns the flags that limit packed encodings to `small` elements.
 fn thresholds(name: &str, small: u32) -> Vec<String> {
     let packed = if name == "redis-6.2.5" {
         "ziplist"
@@ -235,12 +234,12 @@ fn thresholds(name: &str, small: u32) -> Vec<String> {
         .into_iter()
         .flat_map(|(k, v)| [format!("--{k}"), v.to_string()])
         .collect();
-    // What is compressed, and how a list's inner nodes are kept, differs too.
+    // Also change the compression of the file and of a list's inner nodes.
     args.extend(["--rdbcompression", "no", "--list-compress-depth", "1"].map(str::to_owned));
     args
 }
 
-/// Waits until `f` says so.
+/// Waits until `f` returns true.
 pub fn until(what: &str, mut f: impl FnMut() -> bool) {
     for _ in 0..1500 {
         if f() {
@@ -251,7 +250,7 @@ pub fn until(what: &str, mut f: impl FnMut() -> bool) {
     panic!("waited in vain until {what}");
 }
 
-/// What the file `rdb` says, read in pieces of `cut` bytes.
+/// Reads the file `rdb` in pieces of `cut` bytes, and returns its summary.
 pub fn read(rdb: &[u8], cut: usize) -> Summary {
     let mut reader = RdbReader::new();
     for piece in rdb.chunks(cut) {

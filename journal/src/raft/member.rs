@@ -4,8 +4,8 @@
 //!
 //! - **A node votes for nobody before it is a voter** (H6). A joining node knows its cluster but no members. It is a learner until the
 //!   leader's log lists it as a voter.
-//! - **A majority always holds the journal's base** (H19). The log before the base may be trimmed, so a node that lacks the base must be
-//!   able to fetch it.
+//! - **No change leaves the journal without a majority that holds its base** (H19). The log before the base may be trimmed, so a node that
+//!   lacks the base must be able to fetch it.
 //! - **No change costs the quorum.** A majority of the future voters must respond before the first half of the change is written. After
 //!   that, both the old and the new majority are needed, even to undo the change.
 //! - **No acknowledged write is lost.** Between the two halves of a change, every entry needs a majority of both the old and the new

@@ -111,7 +111,7 @@ impl Node {
     ///
     /// The noted commit includes every claim that was granted before the call. So no successor of the writer found in step 4 acknowledged
     /// anything before the call. A lookup before step 2, or on a former leader, would prove nothing, since a claim may be in the other
-    /// nodes' logs. A claim granted during the call causes an early refusal, but never a wrong one.
+    /// nodes' logs. A claim granted during the call may cause an early refusal, but never a wrong one.
     ///
     /// # Errors
     /// The outer error: this node does not lead, or no quorum confirms within [`RPC_DEADLINE`]. The inner error: another epoch was granted,

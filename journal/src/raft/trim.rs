@@ -71,7 +71,7 @@ impl Node {
             false => self.config().retention,
         };
         let kept = retention.keeps(beginning, position.tail, &bases, self.env().wall());
-        // A newer base may be about to become the journal's. Keep only the newest few, since the others were abandoned.
+        // A newer base may be about to become the journal's. It may also have been abandoned, so keep only the newest few.
         let newer = held.iter().rev().filter(|b| b.at() > base.at());
         let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_MAX || left_over.contains(&b.name);
         let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();

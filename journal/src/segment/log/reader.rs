@@ -178,7 +178,7 @@ impl Reader {
                         return Ok(());
                     }
                     let payload = chunk.get(at.offset + RECORD_HEADER_BYTES, payload_bytes)?;
-                    // H7: the caller reads a corrupt record from another node.
+                    // H7: never return a corrupt record. It must be read from another node's disk.
                     if !header.owns(&payload, generation, at) && !planted::on("h07_unverified_reads") {
                         return Err(Stop::Damaged);
                     }

@@ -4,8 +4,9 @@
 //! and is never cut off. The module is pure: it takes bytes and returns decisions.
 //!
 //! Every header states up to where the log was durable when it was written. That statement was true whether or not the header's own write
-//! survived. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption. A
-//! record after the damage is trusted only as a witness, because its checksum binds it to this file and position.
+//! survived. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption.
+//! Bytes after the damage that look like a record are not accepted as a record. They count only as a witness, which is safe because the
+//! checksum binds a header to this file and position.
 
 use super::gap;
 use crate::segment::files::index::{LogIndex, SegmentLog};

@@ -141,7 +141,7 @@ impl Turn<'_> {
         loop {
             let mut begun = core.begin_in(anew, trimmed, &state);
             if matches!(&begun, Err(failure) if failure.is_for_want_of_room()) {
-                // Wait without the directory's lock, because freeing space may need it.
+                // Wait outside `Held::change`, because freeing space may need its lock.
                 match core.space.makes_way() {
                     Ok(true) => {
                         waited = true;

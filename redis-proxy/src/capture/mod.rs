@@ -186,7 +186,7 @@ impl Capture {
         }
     }
 
-    /// Processes the bytes that were read, or starts a new link if the read failed.
+    /// Processes the bytes that were read, or starts a new link if the read failed or the server closed the link.
     fn captured(&mut self, read: io::Result<usize>) -> Result<(), EndReason> {
         if planted::on("h11_a_cut_ends_the_session") && !matches!(read, Ok(n) if n > 0) {
             return Err(EndReason::CaptureLost("the link was cut".to_owned()));

@@ -1,7 +1,8 @@
 //! Holds every reply until it may leave.
 //!
 //! This is the shell around the [`gate`]: a lock, a watermark that clients read without the lock, and the wakers of waiting clients. A
-//! client is woken when its ticket is released. This module must not know what a reply looks like, or which client it belongs to.
+//! client is woken when its ticket is released or the server becomes busy, and not at every commit. This module must not know what a reply
+//! looks like, or which client it belongs to.
 //!
 //! It has three kinds of users:
 //!
@@ -52,7 +53,7 @@ use tokio::sync::{Notify, watch};
 pub enum ServerIs {
     /// The server replied a moment ago.
     Free,
-    /// The server refused the last barrier as busy.
+    /// The server refused the last of the proxy's own commands as busy.
     Busy,
     /// The server may have become busy since it was last asked.
     Unasked,

@@ -1,11 +1,11 @@
-//! H21: reads that leave before a commit, and those that may not.
+//! Tests which reads may leave before a commit, and which must wait (H21).
 
 use crate::lab::{Client, Lab, Plan};
 use redoubt_env::planted::assert_catches;
 use redoubt_types::Offset;
 use std::time::Duration;
 
-/// A writer and a reader, when `a` and `b` are 1 and all is committed and indexed.
+/// Returns a lab, a writer and a reader. The keys `a` and `b` are 1, and everything is committed and indexed.
 async fn committed() -> (Lab, Client, Client) {
     with(Plan::default()).await
 }
@@ -14,7 +14,7 @@ async fn with(plan: Plan) -> (Lab, Client, Client) {
     let mut lab = Lab::with(plan).await;
     lab.begin_capture().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
-    // Both share the connection by then, so what the server says of its commands is known.
+    // Both clients use the shared connection after this, so the server's command table is loaded.
     writer.send("PING\r\n").await;
     writer.expect("+PONG\r\n").await;
     lab.write(&mut writer, "MSET a 1 b 1\r\n").await;
@@ -114,7 +114,7 @@ async fn h21_a_transaction_is_dirty_as_a_whole() {
     direct
         .expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n")
         .await;
-    // All but its last byte.
+    // Commit all of the transaction except its last byte.
     lab.commit(Offset::new(lab.offset().await.get() - 1));
     reader.send("GET b\r\n").await;
     reader.expect_silence().await;
@@ -172,7 +172,7 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
     reader.send("GET b\r\n").await;
     reader.expect_silence().await;
     lab.commit(written);
-    // The second GET's fence point lies behind the writer's SET, which does not concern it.
+    // The second GET's barrier offset lies past the writer's SET, but that SET does not touch its key.
     reader.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
     writer.expect_silence().await;
 }

@@ -1,4 +1,4 @@
-//! The client path where each client has a connection of its own.
+//! Tests the client path with a dedicated connection for each client.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 #[expect(
@@ -25,7 +25,7 @@ async fn h09_a_reply_whose_server_was_restarted_before_its_fence_is_dropped() {
     let mut client = lab.client().await;
     client.send("SET k v\r\n").await;
     client.expect_silence().await;
-    // Another process answers at the address now, with offsets as plausible as any.
+    // Another process now listens at the address, and its offsets look plausible.
     lab.server.replace(&lab.env).await;
     lab.commit_ever();
     lab.begin_fencing();

@@ -1,17 +1,17 @@
-//! A large value passes without being in the proxy's memory as a whole, both ways. Alone in its process, whose memory is
-//! looked at.
+//! A large value passes in both directions without ever being whole in the proxy's memory. The test measures its process' memory, so it
+//! must run alone in that process.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 use crate::lab::{Lab, SOON};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const MB: usize = 1024 * 1024;
-/// By hand it may be as much as a server takes.
+/// The environment variable that sets the value's size for a manual run, up to the server's limit.
 const VALUE_MB: &str = "REDOUBT_LARGE_MB";
-/// What the client and the proxy may take for it together, bytes.
+/// How much the memory of client and proxy together may grow.
 const GROWN_MAX: usize = 24 * MB;
 
-/// The most memory that this process has had, bytes.
+/// Returns the peak memory of this process, in bytes.
 fn most() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|l| l.strip_prefix("VmHWM:")).unwrap();
@@ -44,7 +44,7 @@ async fn a_large_value_is_never_held_as_a_whole() {
         assert!(back == chunk, "MB {n} differs");
     }
     client.expect("\r\n").await;
-    // Or the client were not read any more: so much is written, and nothing is captured.
+    // Report the write as captured. Otherwise backpressure would stop the proxy from reading the client.
     let end = lab.offset().await;
     lab.session.pressure.capture(end, end, false);
     client.conn.shutdown().await.unwrap();

@@ -1,4 +1,4 @@
-//! The client path where clients share a connection as long as their commands allow it.
+//! Tests the client path with shared connections. A client shares as long as its commands allow it.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 mod clean_reads;
@@ -19,7 +19,7 @@ const SHARED: bool = true;
 const SCRIPT: &str = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
     repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
 
-/// Connections of the server that clients have, the proxy's own among them.
+/// Counts the server's normal connections, including the proxy's own.
 async fn connections(lab: &Lab) -> usize {
     let mut control = lab.server.control(&lab.env).await;
     let list = control
@@ -28,7 +28,7 @@ async fn connections(lab: &Lab) -> usize {
     list.unwrap().as_str().unwrap().lines().count()
 }
 
-/// The id that the server gave to the proxy's shared connection.
+/// Returns the id that the server gave to the proxy's shared connection.
 async fn shared_connection_id(control: &mut Control) -> String {
     let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
     let list = list.as_str().unwrap();
@@ -66,7 +66,7 @@ async fn plain_clients_take_no_connection_of_the_server() {
                 "CLIENT SETINFO LIB-NAME x\r\nSELECT 0\r\nSET k:{n} {n}\r\n"
             ))
             .await;
-        // 7.0 does not know SETINFO, and says so on a connection of the client's own.
+        // Redis 7.0 does not know SETINFO, and refuses it on a dedicated connection.
         client.expect("-ERR unknown subcommand").await;
         clients.push(client);
     }
@@ -102,7 +102,7 @@ async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_sta
             count += 1;
             answers += &format!(":{count}\r\n");
         }
-        // At times only once it is quiet, so that it goes back.
+        // Wait for the replies in some rounds, so that the client is idle and can return to the shared connection.
         if round % 3 == 0 {
             client.send(std::mem::take(&mut commands)).await;
             client.expect(std::mem::take(&mut answers)).await;
@@ -112,7 +112,7 @@ async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_sta
     client.expect("+OK\r\n*0\r\n").await;
     lab.env.sleep(Duration::from_millis(50)).await;
     let before = connections(&lab).await;
-    // Enough of plain commands, one by one.
+    // Send enough plain commands, one by one, to return to the shared connection.
     for _ in 0..20 {
         client.send("PING\r\n").await;
         client.expect("+PONG\r\n").await;
@@ -121,7 +121,7 @@ async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_sta
     assert!(connections(&lab).await < before, "it has kept its connection");
 }
 
-/// An answer to HELLO: its version of RESP, and the connection's id.
+/// Sends a HELLO. Returns the RESP version and the connection id from its reply.
 async fn hello(client: &mut Client, words: &str) -> (u32, String) {
     client.send(format!("{words}\r\n")).await;
     let first = client.line().await;
@@ -142,7 +142,7 @@ async fn hello(client: &mut Client, words: &str) -> (u32, String) {
     (field("proto").parse().unwrap(), field("id"))
 }
 
-/// Enough of plain commands, one by one, to be given up to a shared connection.
+/// Sends enough plain commands, one by one, to return the client to a shared connection.
 async fn settle(client: &mut Client) {
     for _ in 0..20 {
         client.send("PING\r\n").await;
@@ -178,7 +178,7 @@ async fn clients_of_both_versions_of_resp_share_and_each_is_answered_in_its_own(
     old.expect("*2\r\n$1\r\nf\r\n$1\r\n1\r\n$-1\r\n").await;
     for (n, client) in clients.iter_mut().enumerate() {
         client.expect("%1\r\n$1\r\nf\r\n$1\r\n1\r\n_\r\n").await;
-        // Over connections of their own again, which begin with RESP2, and no name.
+        // This needs a new dedicated connection, which starts with RESP2 and without a name.
         client.send("CLIENT GETNAME\r\nHGETALL h\r\n").await;
         let name = format!("c{n}");
         client
@@ -208,7 +208,7 @@ async fn a_client_may_change_its_version_of_resp_and_back() {
             lab.env.sleep(Duration::from_millis(50)).await;
             client.send("GET none\r\n").await;
             client.expect(nothing).await;
-            // What is refused changes nothing.
+            // A refused HELLO changes nothing.
             client.send("HELLO 7\r\n").await;
             client.expect("-NOPROTO unsupported protocol version\r\n").await;
             settle(&mut client).await;
@@ -284,7 +284,7 @@ async fn h11_a_script_that_does_not_end_can_be_ended_by_a_client_that_shared_its
     assert_eq!(lab.session.ended(), None);
 }
 
-/// A flight in the air that does not land: a script that does not end. A reader was refused for it.
+/// Stalls a pipeline batch with an endless script. Returns the script's client, and a reader that got `BUSY`.
 async fn stall(lab: &Lab) -> (Client, Client) {
     let (mut busy, mut reader) = (lab.client().await, lab.client().await);
     for client in [&mut busy, &mut reader] {
@@ -374,7 +374,7 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
     first.send("PING\r\n").await;
     first.expect("+PONG\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
-    // The shared connection, the spares, and this test's own.
+    // Wait for the shared connection, the spares, and this test's own connection.
     let spares = async {
         while connections(&lab).await < before + SPARES_MAX + 2 {
             lab.env.sleep(Duration::from_millis(10)).await;
@@ -410,7 +410,7 @@ async fn who_goes_while_nothing_can_be_sent_is_seen_to_go() {
     let stalled = stall(&lab).await;
     drop(idle);
     lab.env.sleep(Duration::from_millis(500)).await;
-    // It had the last place.
+    // The idle client had the last place, so this client gets in only if the proxy has freed it.
     let mut killer = lab.client().await;
     end_stall(&lab, &mut killer, stalled).await;
 }
@@ -472,7 +472,7 @@ async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
     let mut other = lab.server.control(&lab.env).await;
     let timeout: &[&[u8]] = &[b"CONFIG", b"SET", b"timeout", b"5"];
     other.call(timeout, SOON).await.unwrap();
-    // A server looks at each client once a second or so; whoever asks must not be idle for too long either.
+    // A server checks each client about once a second. The test's own connection must not be idle for too long either.
     for _ in 0..4 {
         lab.env.sleep(Duration::from_secs(2)).await;
         assert_eq!(shared().await, before);
@@ -558,7 +558,7 @@ async fn an_error_about_its_connection_does_not_stand_among_a_clients_answers() 
         .await;
     client.expect("+OK\r\n").await;
     let answer = format!("$60000\r\n{value}\r\n");
-    // More than lies in sockets, none of which is read: it has to move, and can't.
+    // The unread replies exceed the socket buffers. The client must then move to a dedicated connection, but none is allowed.
     client
         .send_as_it_is("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(1200))
         .await;

@@ -1,4 +1,4 @@
-//! The memory that unread replies take on a shared connection.
+//! Tests how much memory unread replies take on a shared connection.
 
 use crate::lab::{Lab, Plan, SOON};
 use redoubt_types::limits::{GUEST_UNANSWERED_FIRST, GUEST_UNANSWERED_MAX};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 const MIB: usize = 1024 * 1024;
 
-/// What this process has in memory, in bytes.
+/// Returns the resident memory of this process, in bytes.
 fn memory() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|l| l.starts_with("VmRSS:")).unwrap();
@@ -27,7 +27,7 @@ async fn a_pipeline_of_large_answers_takes_little_memory() {
     client.send("PING\r\n").await;
     client.expect("+PONG\r\n").await;
     let before = memory();
-    // 600 MB.
+    // The replies add up to 600 MB.
     client.send("GET k\r\n".repeat(60)).await;
     let mut most = 0;
     for _ in 0..150 {
@@ -35,7 +35,7 @@ async fn a_pipeline_of_large_answers_takes_little_memory() {
         most = most.max(memory().saturating_sub(before));
     }
     println!("{} MB more in memory at most", most / 1024 / 1024);
-    // A buffer is doubled when it is full, and what it held is copied.
+    // A full buffer is doubled and its contents are copied, so it briefly takes three times its size.
     let bound = 3 * GUEST_UNANSWERED_FIRST * VALUE;
     assert!(most < bound as u64, "{most} bytes, more than {bound}");
     for _ in 0..20 {

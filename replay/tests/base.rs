@@ -1,4 +1,4 @@
-//! Full syncs from a base: what a stock replica gets when the journal has one.
+//! Tests the full sync of a stock replica from the journal's base.
 
 use crate::common::bases::{Fault, base_at_tail};
 use crate::common::journal::{FakeJournal, replid};
@@ -8,7 +8,7 @@ use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Keys of several kinds in database 3, which stays selected: an RDB of some chunks.
+/// Writes keys of several kinds to database 3, which stays selected. Their RDB takes several chunks. Returns the tail.
 fn write_keys(journal: &FakeJournal) -> u64 {
     journal.append(&[&["SELECT", "3"]]);
     let noise = |i: u64| format!("{:x}", i.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_pow(7));
@@ -23,7 +23,7 @@ fn write_keys(journal: &FakeJournal) -> u64 {
     journal.append(&[&["INCR", "count"]])
 }
 
-/// Makes what `redis` holds the journal's base, at its tail, and drops what is before it.
+/// Makes the dataset of `redis` the journal's base at its tail, and trims the stream before it.
 async fn fold(journal: &FakeJournal, redis: &Redis) {
     let rdb = redis.rdb().await;
     assert!(rdb.len() > 4 * BASE_CHUNK_BYTES, "{} bytes", rdb.len());
@@ -110,7 +110,7 @@ async fn h16_a_base_that_is_damaged_or_gone_midway_never_looks_whole() {
         let given = (got.len() - at - head.len()) as u64;
         assert!(given < base.bytes, "{fault:?}: {given} of {} bytes", base.bytes);
     }
-    // A stock replica tries again until it gets one that is right.
+    // A stock replica retries until it gets an intact base.
     let second = replay.replica().await;
     let before = journal.bases.given();
     until("it has asked twice", async || journal.bases.given() > before + 1).await;
@@ -161,7 +161,7 @@ async fn a_base_that_cannot_be_had_costs_a_replica_nothing() {
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
     first.fed_to(write_keys(&journal)).await;
-    // No node has it, and the stream behind the replica is gone.
+    // No node has this base, and the stream before it is trimmed.
     let mut base = base_at_tail(&journal, &first.rdb().await);
     base.name.checksum ^= 1;
     let at = base.at().get();

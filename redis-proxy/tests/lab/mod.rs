@@ -1,5 +1,4 @@
-//! A real redis-server on loopback, a session on it whose commits the test makes by hand, and clients that
-//! speak in bytes.
+//! A real redis-server on loopback, a proxy session whose commits the test controls, and clients that send raw bytes.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -29,27 +28,27 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// For whatever must happen.
+/// The timeout for something that must happen.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
-/// For whatever must not happen: long beside a fence (under 1 ms), short for the test.
+/// The wait for something that must not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
 pub(crate) const A_WHILE: Duration = Duration::from_millis(150);
 const LEASE: Duration = Duration::from_secs(3600);
 
-/// Server, session, fence task and proxy.
+/// A server, a session, its barrier task and the proxy's client path.
 pub(crate) struct Lab {
     pub(crate) env: Env,
     pub(crate) server: Server,
     pub(crate) session: Arc<Session>,
     pub(crate) serving: watch::Sender<Option<Arc<Session>>>,
     pub(crate) addr: String,
-    /// Whether the proxy is to stop.
+    /// Set to make the proxy drain its clients and stop.
     pub(crate) drain: watch::Sender<bool>,
     tasks: Vec<Task<()>>,
     fence_failing_max: Duration,
     capture_paused: Arc<AtomicBool>,
 }
 
-/// How a lab differs from the usual.
+/// The settings of a lab.
 pub(crate) struct Plan {
     pub(crate) release_deadline: Duration,
     pub(crate) clients_max: usize,
@@ -86,7 +85,7 @@ impl Lab {
         Self::with(Plan::default()).await
     }
 
-    /// Spreads its clients over three threads, in turn.
+    /// Starts a lab that spreads its clients over three threads, in turn.
     pub(crate) async fn with_threads() -> Self {
         Self::with(Plan {
             threads: 3,
@@ -114,7 +113,7 @@ impl Lab {
             peer_port: None,
             journal: Default::default(),
         };
-        // The only cell there is.
+        // There is no other cell.
         let (_, whereabouts) = watch::channel(Whereabouts::new(HolderId::new(1).unwrap(), None));
         let places = Places::new(plan.clients_max).with_reply_bytes_max(plan.reply_bytes_max);
         let tasks = vec![env.spawn(client::serve(
@@ -155,7 +154,7 @@ impl Lab {
         written.expect("the server executed no write");
     }
 
-    /// Waits until all clients are closed, once that was asked for.
+    /// Waits until a drain has closed all clients.
     pub(crate) async fn drained(&self, within: Duration) {
         let gone = async {
             while !self.tasks.first().is_some_and(Task::is_finished) {
@@ -177,7 +176,7 @@ impl Lab {
         self.tasks.push(self.env.spawn(fence));
     }
 
-    /// Plays capture from here on: what the server writes is indexed, and not committed.
+    /// Starts a stand-in for capture. It indexes the server's writes from now on, and commits nothing.
     pub(crate) async fn begin_capture(&mut self) {
         let from = self.session.hold.committed();
         let mut stream = self.stream(from).await;
@@ -199,17 +198,17 @@ impl Lab {
         }));
     }
 
-    /// What comes of the stream from now on is not indexed.
+    /// Stops indexing the stream.
     pub(crate) fn pause_capture(&self) {
         self.capture_paused.store(true, Ordering::Relaxed);
     }
 
-    /// It is again, with all that came meanwhile.
+    /// Resumes indexing, including the bytes that arrived meanwhile.
     pub(crate) fn resume_capture(&self) {
         self.capture_paused.store(false, Ordering::Relaxed);
     }
 
-    /// The server's stream behind `from`.
+    /// Opens a replication link that carries the server's stream from `from` on.
     pub(crate) async fn stream(&self, from: Offset) -> Box<dyn Conn> {
         let mut replica = self.env.net().connect(&self.server.addr).await.unwrap();
         let ask = format!("PSYNC {} {}\r\n", self.session.replid, from.psync());
@@ -229,7 +228,7 @@ impl Lab {
         }
     }
 
-    /// A client of the server itself, past the proxy.
+    /// Connects a client directly to the server.
     pub(crate) async fn direct(&self) -> Client {
         Client {
             env: self.env.clone(),
@@ -237,24 +236,24 @@ impl Lab {
         }
     }
 
-    /// The server's offset.
+    /// Returns the server's offset.
     pub(crate) async fn offset(&self) -> Offset {
         self.server.offset(&self.env).await
     }
 
-    /// The journal has committed everything before `end`.
+    /// Commits everything before `end`.
     pub(crate) fn commit(&self, end: Offset) {
         self.session
             .hold
             .on_appended(end, self.env.now(), true, LEASE, Duration::ZERO);
     }
 
-    /// The journal has committed all that the server has done so far.
+    /// Commits everything that the server has written so far.
     pub(crate) async fn commit_all(&self) {
         self.commit(self.offset().await);
     }
 
-    /// The journal commits everything at once from now on.
+    /// Commits all present and future writes.
     pub(crate) fn commit_ever(&self) {
         self.commit(Offset::new(u64::MAX / 2));
     }
@@ -288,15 +287,15 @@ async fn identity_of(env: &Env, server: &Server) -> (ReplId, RunId, Offset) {
     (replication.replid, info.run_id, replication.offset)
 }
 
-/// A client that speaks in bytes.
+/// A client that sends and expects raw bytes.
 pub(crate) struct Client {
     env: Env,
     pub(crate) conn: Box<dyn Conn>,
 }
 
 impl Client {
-    /// Sends bytes as they are; but where clients share a connection, inline commands as arrays, since no inline command
-    /// may take it.
+    /// Sends bytes. With shared connections it first converts inline commands to arrays, because an inline command needs a dedicated
+    /// connection.
     pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
         let mut bytes = bytes.as_ref().to_vec();
         let inline = bytes.first().is_some_and(u8::is_ascii_alphabetic) && bytes.ends_with(b"\r\n");
@@ -314,13 +313,13 @@ impl Client {
             .unwrap();
     }
 
-    /// Sends to one that may close before it has taken all.
+    /// Sends bytes to a peer that may close before it has read them all.
     pub(crate) async fn send_some(&mut self, bytes: &[u8]) {
         let sent = self.env.timeout(SOON, self.conn.write_all(bytes)).await;
         sent.expect("it takes them or closes").ok();
     }
 
-    /// The next bytes must be these.
+    /// Asserts that the next bytes are `want`.
     pub(crate) async fn expect(&mut self, want: impl AsRef<[u8]>) {
         let want = want.as_ref();
         let mut got = vec![0; want.len()];
@@ -331,7 +330,7 @@ impl Client {
         }
     }
 
-    /// The next line, without its CR LF.
+    /// Reads the next line, without its CR LF.
     pub(crate) async fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
@@ -347,7 +346,7 @@ impl Client {
         String::from_utf8(line).unwrap()
     }
 
-    /// The next answer, a string.
+    /// Reads the next reply, which must be a bulk string.
     pub(crate) async fn text(&mut self) -> String {
         let len = self.line().await;
         let len: usize = len[1..].parse().unwrap_or_else(|_| panic!("{len}"));
@@ -358,28 +357,28 @@ impl Client {
         String::from_utf8(text).unwrap()
     }
 
-    /// The next answer is the server's that a script keeps it busy.
+    /// Asserts that the next reply is the server's `BUSY` error.
     pub(crate) async fn expect_busy(&mut self) {
         let line = self.line().await;
         assert!(line.starts_with("-BUSY Redis is busy"), "{line}");
     }
 
-    /// Nothing comes for a while, and the connection stays open.
+    /// Asserts that nothing arrives for a while, and that the connection stays open.
     pub(crate) async fn expect_silence(&mut self) {
         let mut byte = [0];
         let read = self.env.timeout(A_WHILE, self.conn.read(&mut byte)).await;
         assert!(read.is_err(), "{read:?} {byte:?} instead of silence");
     }
 
-    /// The connection ends, and not a byte comes before that.
+    /// Asserts that the connection closes without another byte.
     pub(crate) async fn expect_end(&mut self) {
         assert_eq!(String::from_utf8_lossy(&self.rest().await), "");
     }
 
-    /// Everything up to the connection's end.
+    /// Reads until the connection closes.
     pub(crate) async fn rest(&mut self) -> Vec<u8> {
         let mut all = Vec::new();
-        // A reset is an end too.
+        // A reset also counts as the end.
         let _ = self
             .env
             .timeout(SOON, self.conn.read_to_end(&mut all))
@@ -389,7 +388,7 @@ impl Client {
     }
 }
 
-/// Inline commands as clients' libraries send them.
+/// Converts inline commands to the arrays that client libraries send.
 fn as_arrays(lines: &[u8]) -> Vec<u8> {
     let mut out = BytesMut::new();
     for line in std::str::from_utf8(lines).unwrap().lines() {

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
-/// A redis-server that is killed with this.
+/// A redis-server that is killed on drop.
 pub(crate) struct Server {
     child: Child,
     pub(crate) addr: String,
@@ -53,8 +53,10 @@ impl Server {
         panic!("redis-server did not start");
     }
 
-    /// A server counts offsets only once it has had a replica. Whom it has in the first run of its timer it sends a PING, which
-    /// would be counted: that run is over once it knows how much memory it uses, which it looks up just before.
+    /// Attaches a replica briefly, because a server counts offsets only once it has had one.
+    ///
+    /// The first run of the server's timer sends a PING to any replica, which would add to the offset. So this first waits for that run. It
+    /// is over once the server reports its memory use, which the timer samples just before the PING.
     async fn begin_counting(&self, env: &Env) {
         let mut timer = self.control(env).await;
         loop {
@@ -67,7 +69,7 @@ impl Server {
         }
         let mut replica = env.net().connect(&self.addr).await.unwrap();
         let (mut seen, mut control) = (BytesMut::new(), self.control(env).await);
-        // One after the other: a server refuses a PSYNC while an answer is pending.
+        // Send them one at a time, because a server refuses a PSYNC while a reply is pending.
         for (ask, answer) in [
             ("REPLCONF capa eof capa psync2\r\n", "+OK"),
             ("PSYNC ? -1\r\n", "+FULLRESYNC"),
@@ -99,7 +101,7 @@ impl Server {
         Control::connect(env, &self.upstream(), SOON).await.unwrap()
     }
 
-    /// The text of `INFO replication`.
+    /// Returns the text of `INFO replication`.
     pub(crate) async fn replication_info(&self, env: &Env) -> Bytes {
         let mut control = self.control(env).await;
         let info = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();

@@ -1,4 +1,5 @@
-//! While a script keeps the server busy everybody is answered as the server answers, and nothing leaves that it has executed.
+//! While a script keeps the server busy, every client gets the replies that the server would give. Replies to executed commands are still
+//! held.
 
 use crate::lab::{Client, Lab};
 use redoubt_env::planted::assert_catches;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 
-/// Keeps the server busy past the proxy, for as long as nobody ends it.
+/// Starts an endless script directly on the server, and waits until the server is busy.
 async fn keep_busy(lab: &Lab) -> Client {
     let mut script = lab.direct().await;
     script
@@ -75,7 +76,7 @@ async fn h11_who_comes_while_the_server_is_busy_is_answered_as_by_the_server() {
     assert_eq!(lab.session.ended(), None);
 }
 
-/// An answer's lines, without the connection's id.
+/// Reads a reply as lines, without the connection's id.
 async fn answer(client: &mut Client) -> Vec<String> {
     let mut lines = vec![client.line().await];
     let items = match lines[0].as_bytes()[0] {
@@ -129,7 +130,7 @@ async fn what_a_busy_server_has_refused_is_never_executed() {
     let mut clients = Vec::new();
     for n in 0..8 {
         let mut client = lab.client().await;
-        // Each as it begins differently: at once, in another protocol, on a connection of its own.
+        // Each client starts differently: with no setup, with RESP3, or on a dedicated connection.
         match n % 3 {
             0 => {}
             1 => {
@@ -167,7 +168,7 @@ async fn a_script_that_is_sent_while_the_server_says_nothing_is_refused_once_it_
     let mut direct = lab.direct().await;
     direct.send("CONFIG SET busy-reply-threshold 500\r\n").await;
     direct.expect("+OK\r\n").await;
-    // It answers nobody before that.
+    // The server replies to no client until the threshold has passed.
     direct
         .send_as_it_is("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
         .await;
@@ -185,7 +186,7 @@ async fn h11_a_script_can_be_ended_by_whoever_comes_with_hello() {
     lab.commit_ever();
     let mut script = keep_busy(&lab).await;
     for words in ["FUNCTION KILL", "SCRIPT KILL"] {
-        // More than connections are kept for.
+        // These are more clients than the proxy has spare connections.
         for _ in 0..5 {
             let mut other = lab.client().await;
             other.send("HELLO 3\r\nGET k\r\n").await;
@@ -236,7 +237,8 @@ fn catches_a_script_that_is_believed() {
     );
 }
 
-/// Loads an endless function through a client on database 9, and calls it past the proxy. Returns that client and the caller.
+/// Loads an endless function through the proxy, and calls it directly on the server. Returns a client on database 9, then the loader and
+/// the caller.
 async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [Client; 2]) {
     let (mut client, mut loader, mut caller) = (lab.client().await, lab.client().await, lab.direct().await);
     lab.commit_all().await;

@@ -1,4 +1,4 @@
-//! The client path over a real server: what is held, in what order it is released, and what is refused.
+//! Tests the client path with a real server: which replies are held, and in which order they are released.
 
 use crate::lab::{A_WHILE, Lab, Plan, SOON, session_on};
 use redoubt_proxy::session::{EndReason, Session};
@@ -95,7 +95,7 @@ async fn a_client_that_reads_nothing_before_it_has_written_all_gets_all_its_answ
     lab.commit_ever();
     let mut client = lab.client().await;
     let value = "v".repeat(100);
-    // Far more than what lies in sockets: 20 MB of commands, 2 MB of answers.
+    // This is far more than socket buffers hold: 20 MB of commands and 2 MB of replies.
     let n = 20_000;
     let (missing, set) = ("x".repeat(1_000), format!("SET k {value}\r\n"));
     client
@@ -193,7 +193,7 @@ async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
     client.expect("*-1\r\n").await;
 }
 
-/// Stops its clients, or lets them go.
+/// Turns backpressure on or off.
 fn press(session: &Session, on: bool) {
     let at = session.hold.committed();
     session.pressure.capture(at, at, on);
@@ -299,7 +299,7 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
     let mut client = lab.client().await;
     client.send("GET k\r\n").await;
     client.expect_silence().await;
-    // One of a moment counts only if the fence was answered before it.
+    // A renewal of zero length counts only if the barrier's reply came before it, so repeat it.
     let renews = async {
         loop {
             lab.renew(Duration::ZERO);
@@ -329,7 +329,7 @@ async fn h09_another_process_at_the_address_ends_the_session() {
     let other = crate::lab::Server::start(&lab.env).await;
     let expected = session_on(&lab.env, &other, SOON).await;
     let hold = lab.session.hold.clone();
-    // The session is bound to another process than the one that answers.
+    // The session is bound to a different process from the one at its address.
     let wrong = Session::new(
         lab.session.epoch,
         lab.session.replid,
@@ -355,7 +355,7 @@ async fn h09_a_promotion_from_outside_ends_the_session_and_drops_what_is_held() 
     let mut client = lab.client().await;
     client.send("SET k v\r\n").await;
     client.expect_silence().await;
-    // REPLICAOF somewhere and NO ONE: same process, a new history, an offset that need not be lower.
+    // After REPLICAOF and REPLICAOF NO ONE, the process is the same, the replid is new, and the offset need not be lower.
     let mut control = lab.server.control(&lab.env).await;
     control
         .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], SOON)

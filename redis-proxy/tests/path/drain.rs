@@ -1,4 +1,4 @@
-//! What clients see when the proxy is told to stop: over a real server.
+//! Tests what clients see while the proxy shuts down, with a real server.
 
 use crate::lab::{Lab, SOON};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
@@ -32,7 +32,7 @@ async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
         lab.env.net().connect(&lab.addr).await.is_err(),
         "somebody new is let in"
     );
-    // Too late: not executed.
+    // This command comes too late, and is not executed.
     writer.send("SET k later\r\n").await;
     writer.expect_silence().await;
     lab.commit_ever();
@@ -65,7 +65,7 @@ async fn a_drain_reads_what_has_arrived_and_lets_a_client_take_it_slowly() {
     let mut client = lab.client().await;
     client.send("PING\r\n").await;
     client.expect("+PONG\r\n").await;
-    // Within what is read at once, so that all of it is there.
+    // The commands fit in one read, so the drain sees all of them.
     let value = "v".repeat(20_000);
     client
         .send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000\r\n{value}\r\n"))

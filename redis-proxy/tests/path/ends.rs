@@ -1,4 +1,4 @@
-//! What a connection may do besides asking: say that it wants no answers, begin anew, end, half-close, and stop reading.
+//! Tests clients that turn replies off, reset, quit, half-close or stop reading.
 
 use crate::lab::{A_WHILE, Lab};
 use std::fmt::Write;
@@ -71,7 +71,7 @@ async fn every_answer_of_a_pipeline_comes_before_the_end_to_who_half_closes() {
     }
 }
 
-/// The commands of a value's `SET` and its `GET`, and its answer.
+/// Returns a `SET` of `len` bytes, the `GET` of its key, and the reply to that `GET`.
 fn large(len: usize) -> (String, &'static str, String) {
     let value = "v".repeat(len);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{value}\r\n");

@@ -1,5 +1,5 @@
-//! The hold under load, against the server's own replication stream: whatever a client was told, everything
-//! that it depends on was committed before.
+//! Checks held replies under load against the server's replication stream. Everything that a reply depends on must be committed before the
+//! client gets it.
 
 use crate::lab::{Client, Lab, SOON};
 use redoubt_types::Offset;
@@ -12,18 +12,17 @@ use tokio::io::AsyncReadExt;
 const CLIENTS: usize = 6;
 const ROUNDS: usize = 120;
 
-/// What a client was told of a token, and up to where was committed just after that.
+/// Each token that a client saw confirmed or read, with the committed offset just after the reply.
 type Told = Arc<Mutex<Vec<(String, Offset)>>>;
 
-/// Plays capture and journal: reads the server's stream from where it was before any client wrote, and commits what it has
-/// read, slowly and in steps.
+/// Stands in for capture and the journal. Reads the server's stream from before the first write, and commits it slowly in small steps.
 async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done: Arc<AtomicBool>) {
     let mut replica = lab.stream(from).await;
-    // About one effect at a time, so that commits stop between the effects of replies that share a fence.
+    // Read about one effect at a time, so that commits stop between the effects of replies that share a barrier.
     let mut chunk = vec![0; 90];
     while !done.load(Ordering::Relaxed) {
         lab.env.sleep(Duration::from_micros(100)).await;
-        // The stream may be silent: a short look at it.
+        // The stream may be idle, so the read has a short timeout.
         if let Ok(read) = lab
             .env
             .timeout(Duration::from_millis(2), replica.read(&mut chunk))
@@ -37,7 +36,7 @@ async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done:
     }
 }
 
-/// Writes tokens of its own and reads those of others; notes what it is told, when it is told.
+/// Writes this client's tokens and reads those of others. Records each token as soon as its reply arrives.
 async fn client(lab: Arc<Lab>, number: usize, told: Told) {
     let mut client = lab.client().await;
     for round in 0..ROUNDS {
@@ -99,7 +98,7 @@ async fn nobody_is_told_of_anything_before_it_is_committed() {
     done.store(true, Ordering::Relaxed);
     journal.await.unwrap();
 
-    // Where each token's first effect ends in the stream, at the latest: behind its closing bracket.
+    // Find where each token first appears in the stream. Its effect can't end before the closing bracket.
     let stream = stream.lock().unwrap();
     let mut ends: BTreeMap<String, u64> = BTreeMap::new();
     for (at, byte) in stream.iter().enumerate() {

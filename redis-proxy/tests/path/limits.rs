@@ -1,4 +1,4 @@
-//! What is too much is the server's to say: its limits, as it has them now, in its own words.
+//! The server enforces its own limits: clients get its current settings and its own error messages.
 
 use crate::lab::{A_WHILE, Client, Lab};
 
@@ -7,7 +7,7 @@ async fn config(direct: &mut Client, name: &str, value: &str) {
     direct.expect("+OK\r\n").await;
 }
 
-/// The beginning of an ECHO of so many bytes, `sent` of which are there.
+/// Returns the start of an ECHO whose argument has `bytes` bytes, with the first `sent` of them.
 fn echo(bytes: usize, sent: usize) -> Vec<u8> {
     let mut out = format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n").into_bytes();
     out.resize(out.len() + sent, b'x');
@@ -27,7 +27,7 @@ async fn how_long_an_argument_may_be_is_what_the_server_is_set_to() {
         ("4gb", 3_000_000_000, true),
     ] {
         config(&mut direct, "proto-max-bulk-len", limit).await;
-        // The server tells as soon as it knows, whether more comes or not.
+        // The server reports the error as soon as it has the length, whether or not more bytes follow.
         for sent in [0, 1, 70_000] {
             let mut client = lab.client().await;
             client.send("PING\r\n").await;
@@ -102,7 +102,7 @@ async fn who_is_one_too_many_for_the_server_is_told_so() {
     };
     while !direct.line().await.is_empty() {}
     config(&mut direct, "maxclients", &connected).await;
-    // Where clients share a connection, one more is kept at hand.
+    // With shared connections, the proxy has a spare connection, so one more client may get in.
     let mut others = Vec::new();
     loop {
         let mut other = lab.client().await;
@@ -166,7 +166,7 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
             break;
         }
     }
-    // What sockets hold comes on top.
+    // The socket buffers hold more on top of the limit.
     assert!((8..100).contains(&dropped), "it was dropped at {dropped} MB");
     let got = slow.rest().await;
     assert!(got.starts_with(b"*3\r\n$7\r\nmessage\r\n"));

@@ -1,4 +1,4 @@
-//! What a client sees, whatever connection to the server it has.
+//! Tests of the client path that run with both shared and dedicated connections.
 
 mod busy;
 mod client_path;

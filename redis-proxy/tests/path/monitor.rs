@@ -1,9 +1,9 @@
-//! What MONITOR shows: what clients did, and nothing of the proxy's own.
+//! MONITOR shows the clients' commands, and none of the proxy's own.
 
 use crate::lab::{A_WHILE, Client, Lab, SOON};
 use std::time::Duration;
 
-/// The next line's command, as it is shown.
+/// Reads the next line of MONITOR, and returns its command.
 async fn shown(monitor: &mut Client) -> String {
     let line = monitor.line().await;
     let (_, command) = line.split_once("] ").unwrap_or_else(|| panic!("{line}"));
@@ -23,7 +23,7 @@ async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
     lab.commit_ever();
     let mut watching = monitor(&lab).await;
     for round in 0..3 {
-        // Each comes with a connection of its own, which is proven, or shares one; each answer is fenced.
+        // Each client gets a dedicated connection, which the proxy proves, or uses a shared one. Each reply needs a barrier.
         let mut client = lab.client().await;
         client
             .send(format!(
@@ -70,7 +70,7 @@ async fn monitor_asks_for_no_fence_while_no_client_does_anything() {
     lab.env.sleep(Duration::from_millis(300)).await;
     let stats = control.call(&[b"INFO", b"commandstats"], SOON).await.unwrap();
     assert!(!stats.as_str().unwrap().contains("cmdstat_info"), "{stats:?}");
-    // What a client does there costs few, although each monitor sees every fence.
+    // A monitor's own command causes only a few barriers, although each monitor sees every barrier.
     for watching in [&mut watching, &mut other] {
         watching.send("PING\r\n").await;
         watching.expect("+").await;

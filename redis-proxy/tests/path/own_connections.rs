@@ -1,11 +1,11 @@
-//! What the server tells of its clients, and of what they did, is told without the proxy's own connections.
+//! The server's reports about its clients and their commands leave out the proxy's own connections.
 
 use crate::lab::{Lab, SOON};
 use redoubt_env::net::Conn;
 use redoubt_proxy::client::peers::{OwnConnection, Purpose, Registered};
 use std::time::Duration;
 
-/// Something that captures, as the server's only replica.
+/// Opens and registers a capture link, as the server's only replica.
 async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
     let link = lab.stream(lab.offset().await).await;
     let mut control = lab.server.control(&lab.env).await;
@@ -57,7 +57,7 @@ async fn client_list_shows_clients() {
     client.send("CLIENT SETNAME me\r\nCLIENT ID\r\n").await;
     client.expect("+OK\r\n:").await;
     client.line().await;
-    // One that is made meanwhile is not known yet.
+    // Take the list first, because a connection that opens meanwhile is not registered yet.
     let own = lab.session.peers.own();
     assert!(own.len() >= 2, "{own:?}");
     client.send("CLIENT LIST\r\n").await;

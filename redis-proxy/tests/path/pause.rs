@@ -1,4 +1,4 @@
-//! CLIENT PAUSE and UNPAUSE: what waits, what does not, and for how long; over a real server, which knows nothing of it.
+//! Tests which commands CLIENT PAUSE delays, and for how long. The proxy implements the pause, and the real server does not see it.
 
 use crate::lab::{A_WHILE, Client, Lab, Plan};
 use redoubt_proxy::session::EndReason;
@@ -23,7 +23,7 @@ async fn a_pause_of_all_keeps_every_command_until_its_end() {
     one.send("CLIENT PAUSE 600\r\nGET k\r\n").await;
     one.expect("+OK\r\n").await;
     other.send("PING\r\nSET k v\r\n").await;
-    // Who comes meanwhile waits too, and so does who asks for its end: as with Redis.
+    // As in Redis, a new client waits too, even if it sends CLIENT UNPAUSE.
     let mut third = lab.client().await;
     third.send("CLIENT UNPAUSE\r\n").await;
     for client in [&mut one, &mut other, &mut third] {
@@ -67,7 +67,7 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
         client.send(format!("{command}\r\n")).await;
         waiting.push((client, command));
     }
-    // Nothing of a transaction that writes is executed either, whenever it was begun.
+    // A transaction that writes is not executed either, no matter when it began.
     other.send("MULTI\r\nGET k\r\n").await;
     other.expect("+OK\r\n+QUEUED\r\n").await;
     other.send("DEL k\r\nEXEC\r\n").await;
@@ -83,7 +83,7 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
         let answer = client.line().await;
         assert!(!answer.is_empty(), "{command}");
     }
-    // Who waited first need not be first.
+    // Clients need not resume in the order in which they waited.
     let queued = other.line().await;
     assert_eq!(queued, "+QUEUED");
     other.expect("*2\r\n$1\r\n").await;
@@ -157,7 +157,7 @@ async fn replies_of_what_was_executed_before_a_pause_leave_during_it() {
     lab.commit_all().await;
     other.expect("+OK\r\n").await;
     one.expect("+OK\r\n").await;
-    // The proxy's own are not paused, nor the server.
+    // The server is not paused, so the proxy's own connections are not either.
     let mut direct = lab.direct().await;
     direct.send("SET k w\r\n").await;
     direct.expect("+OK\r\n").await;
@@ -206,7 +206,7 @@ async fn what_is_wrong_is_told_by_the_server_and_pauses_nothing() {
     one.line().await;
     other.send("SET k v\r\n").await;
     other.expect("+OK\r\n").await;
-    // Past every clock: as long as it is not ended.
+    // This end is beyond the clock's range, so the pause lasts until CLIENT UNPAUSE.
     one.send("CLIENT PAUSE 9223372036854775807 WRITE\r\n").await;
     one.expect("+OK\r\n").await;
     other.send("INCR n\r\n").await;
@@ -231,7 +231,7 @@ async fn who_may_not_pause_does_not() {
     one.expect("+PONG\r\n").await;
     other.send("SET k v\r\n").await;
     other.expect("+OK\r\n").await;
-    // Nor does who wants no answer: without one it is not known whether it may.
+    // A client with replies turned off can't pause either. Without a reply, the proxy can't learn whether it has the permission.
     other
         .send("CLIENT REPLY OFF\r\nCLIENT PAUSE 60000\r\nINCR n\r\nCLIENT REPLY ON\r\nGET n\r\n")
         .await;

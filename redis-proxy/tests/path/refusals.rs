@@ -1,4 +1,4 @@
-//! What the client path refuses, and how: over a real server, which answers as it would by itself.
+//! Tests which commands the client path refuses, and how. The server is real, and gives its usual replies.
 
 use crate::lab::{A_WHILE, Lab, Plan};
 

@@ -1,4 +1,4 @@
-//! What holds while one of the proxy's threads is not scheduled.
+//! Tests the guarantees while one of the proxy's threads is blocked.
 
 use crate::lab::{Client, Lab};
 use redoubt_env::Task;
@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A client for each of the lab's threads, in their order.
+/// Returns a client for each of the lab's threads, in their order.
 async fn one_on_each_thread(lab: &Lab) -> [Client; 3] {
     lab.commit_ever();
     let mut clients = [lab.client().await, lab.client().await, lab.client().await];

@@ -1,4 +1,4 @@
-//! What the client path answers in the server's stead, and whom a client may end: over a real server.
+//! Tests WAIT, which the proxy answers for the server, and which connections a client may kill. The server is real.
 
 use crate::lab::{Lab, Plan, SOON};
 use redoubt_env::planted::assert_catches;
@@ -13,7 +13,7 @@ async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
     client.expect_silence().await;
     lab.commit_all().await;
     client.expect("+OK\r\n:1\r\n*2\r\n:1\r\n:1\r\n").await;
-    // It writes nothing itself.
+    // WAIT adds nothing to the stream.
     let before = lab.offset().await;
     client.send("WAIT 1 0\r\nWAIT 0 100\r\n").await;
     client.expect(":1\r\n:1\r\n").await;
@@ -35,7 +35,7 @@ async fn h12_who_waits_for_more_replicas_than_there_are_waits_no_longer_than_it_
     other.expect("$1\r\n1\r\n").await;
     client.expect_silence().await;
     client.expect(":1\r\n:2\r\n").await;
-    // Without an end of its own it is the release deadline.
+    // Without a timeout, WAIT ends at the release deadline.
     let begun = lab.env.now();
     client.send("WAIT 3 0\r\n").await;
     client.expect(":1\r\n").await;
@@ -84,7 +84,7 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
     third.send("SUBSCRIBE c\r\n").await;
     third.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
 
-    // The one that asks for fences is there by now.
+    // The barrier connection exists by now.
     let own = lab.session.peers.own();
     let (own_id, own_addr) = (own[0].id, own[0].addr.clone());
     for refused in [
@@ -116,7 +116,7 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
     other.expect(":1\r\n").await;
     third.expect_end().await;
 
-    // Whom nobody knows, and what is written wrong, is the server's to tell.
+    // The server itself answers for unknown targets and malformed commands.
     let mut direct = lab.direct().await;
     for line in [
         format!("CLIENT KILL ID {id}"),

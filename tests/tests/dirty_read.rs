@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Stops two of three nodes without killing them; `false` lets them go on.
+/// Suspends two of the three nodes, or resumes them if `stopped` is false.
 fn quorum_stopped(cluster: &DevCluster, stopped: bool) {
     for name in ["journal-1", "journal-2"] {
         cluster.signal(name, if stopped { Signal::STOP } else { Signal::CONT });
     }
 }
 
-/// Waits until the master itself holds `value` under `key`: the command was executed.
+/// Waits until the master holds `value` under `key`, which shows that it executed the command.
 async fn executed(cluster: &DevCluster, key: &str, value: &str) {
     let master = connect(cluster.port("master-1")).await;
     eventually("execution by the master", SOON, || {
@@ -104,16 +104,16 @@ async fn past_the_deadline_the_reader_is_closed_and_shown_nothing() {
         .closes_without_a_byte(Duration::from_secs(8), "a read of it")
         .await;
     quorum_stopped(&cluster, false);
-    // The write was never acknowledged and may be there or not; who reads it now reads what is durable.
+    // The write was never acknowledged, so it may or may not survive. A read now returns only durable data.
     let mut later = client(&cluster).await;
     later.send(&[b"GET", b"k"]).await;
     later.expect("$3\r\nnew\r\n", SOON).await;
     cluster.down().await;
 }
 
-/// Reads of a hunt in a run of the whole suite. `make hunt` asks for as many as it is told.
+/// The number of reads in a hunt of the normal suite. `make hunt` sets its own number.
 const READS: u64 = 100_000;
-/// Misfortunes of such a hunt.
+/// The number of faults in such a hunt.
 const BLOWS: u64 = 7;
 
 fn number(variable: &str) -> Option<u64> {

@@ -1,4 +1,4 @@
-//! A proxy that is told to stop owes nobody an answer, and gives its lease back.
+//! A proxy that is asked to stop first answers every executed command, and releases its lease.
 
 use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
@@ -13,12 +13,11 @@ use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(30);
 const CLIENTS: usize = 8;
-/// Commands that a client sends ahead of their answers: so many that there is no moment at which none is under way.
+/// How many commands a client sends ahead of its replies. It is so many that some are always in flight.
 const AHEAD: usize = 5_000;
 const OK: &[u8] = b"+OK\r\n";
 
-/// Sets `key:0`, `key:1`, … as fast as it may, far ahead of the answers, until its connection ends. Returns how many
-/// were acknowledged.
+/// Sets `key:0`, `key:1`, … in a deep pipeline until the connection ends. Returns how many writes were acknowledged.
 async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
     let stream = TcpStream::connect(("127.0.0.1", port))
         .await
@@ -36,14 +35,14 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
             let name = format!("{key}:{n}");
             let command = format!("*3\r\n$3\r\nSET\r\n${}\r\n{name}\r\n$1\r\nx\r\n", name.len());
             if write.write_all(command.as_bytes()).await.is_err() {
-                // The answers are what counts.
+                // Only the reading side ends the client.
                 std::future::pending::<()>().await;
             }
         }
     };
     let reading = async {
         let (mut buf, mut bytes) = (vec![0; 64 * 1024], 0);
-        // A reset is an end too: what was read before it stands.
+        // A reset also ends the connection. The replies before it still count.
         while let Ok(n @ 1..) = read.read(&mut buf).await {
             assert!(
                 buf[..n]
@@ -65,7 +64,7 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
     }
 }
 
-/// A proxy that does not wait may be lucky once.
+/// The number of repetitions. A proxy that does not wait could pass once by chance.
 const STOPS: usize = 2;
 
 async fn stopped_under_load(shared: bool) {
@@ -80,7 +79,7 @@ async fn stopped_under_load(shared: bool) {
     let clients: Vec<JoinHandle<usize>> = (0..CLIENTS)
         .map(|key| tokio::spawn(pipeline(proxy.port, key, Arc::clone(&acked))))
         .collect();
-    // Some that get no answer, and must not be waited for.
+    // A blocked client gets no reply, and the proxy must not wait for it.
     let blocked = tokio::spawn({
         let mut blocked = connect(proxy.port).await;
         async move {
@@ -98,7 +97,7 @@ async fn stopped_under_load(shared: bool) {
     let began = Instant::now();
     let (status, log) = proxy.stop().await;
     let ended = began.elapsed();
-    // The next writer.
+    // The next writer acquires the lease.
     let holder = HolderId::new(Env::real().random_nonzero()).expect("not 0");
     let granted = cluster
         .journal()
@@ -121,7 +120,7 @@ async fn stopped_under_load(shared: bool) {
     for client in clients {
         counts.push(client.await.expect("no panic"));
     }
-    // What was acknowledged, and nothing else, was executed; and all of it is in the journal.
+    // The server and the journal hold exactly the acknowledged writes.
     let all: usize = counts.iter().sum();
     let rebuilt = cluster.rebuilt().await;
     for (what, port) in [

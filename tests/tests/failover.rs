@@ -1,5 +1,5 @@
-//! A master that is killed, alone or with its proxy, is served again by itself: fed to the journal's tail,
-//! promoted under a new epoch, with nothing missing that was acknowledged to anybody or seen by anybody.
+//! Service resumes automatically after a master is killed, alone or with its proxy. The server is fed to the journal's tail and promoted
+//! under a new epoch. No write that was acknowledged or read is lost.
 
 use redoubt_client::Description;
 use redoubt_tests::{
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
-/// Restart, feeding and promotion, on two shared cores.
+/// The time allowed for restart, feeding and promotion on two shared cores.
 const AGAIN: Duration = Duration::from_secs(60);
 
 async fn described(cluster: &DevCluster) -> Description {
@@ -29,7 +29,7 @@ async fn run_id(cluster: &DevCluster) -> String {
     info_field(&mut master, "server", "run_id").await
 }
 
-/// The longest time in which nothing was acknowledged, from `began` on.
+/// Measures the longest time without an acknowledgement, from the call of `began` on.
 struct Gap {
     stop: Arc<AtomicBool>,
     longest: tokio::task::JoinHandle<Duration>,
@@ -60,7 +60,7 @@ impl Gap {
     }
 }
 
-/// What is hurt in one round.
+/// The processes that one round kills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Victim {
     Master,
@@ -78,8 +78,8 @@ impl Victim {
     }
 }
 
-/// Takes the quorum from the journal for this long: what is written then reaches the master and nobody's disk, and
-/// nothing may be acknowledged. Returns the nodes that are stopped.
+/// Suspends the followers and waits for `lasting`. Writes then reach the master but can't be committed, so none may be acknowledged.
+/// Returns the suspended nodes.
 async fn take_quorum(cluster: &DevCluster, tokens: &Tokens, lasting: Duration) -> Vec<String> {
     if lasting.is_zero() {
         return Vec::new();
@@ -94,7 +94,7 @@ async fn take_quorum(cluster: &DevCluster, tokens: &Tokens, lasting: Duration) -
     for node in &followers {
         cluster.signal(node, Signal::STOP);
     }
-    // What a quorum had before that may still be on its way to clients.
+    // Replies to writes that were committed earlier may still be in flight.
     let acked = eventually("no acknowledgement without a quorum", SOON, || async {
         let before = tokens.acked();
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -139,7 +139,7 @@ async fn kill_and_wait(
         }
     })
     .await;
-    // What was killed acknowledges nothing any more: this is the new epoch's.
+    // The killed processes acknowledge nothing more, so this progress belongs to the new epoch.
     tokens.progress(100, AGAIN).await;
     let outage = gap.end().await;
 
@@ -179,8 +179,8 @@ async fn kill_and_wait(
     outage
 }
 
-/// Stops the load, and looks for everything that was acknowledged or seen: in the master, on the replica, and in a
-/// server made from the journal alone.
+/// Stops the load. Asserts that every acknowledged or read token is on the master, on the replica, and in a server rebuilt from the journal
+/// alone.
 async fn nothing_is_missing(cluster: &DevCluster, tokens: Tokens) {
     let outcome = tokens.stop().await;
     println!(
@@ -235,7 +235,7 @@ fn catches_master_and_proxy_whose_replies_were_not_held() {
     );
 }
 
-/// Kills the master; the proxy promotes it again, and is killed between REPLICAOF NO ONE and the lineage record.
+/// Kills the master, lets the proxy promote it again, and kills the proxy between REPLICAOF NO ONE and the lineage record.
 async fn proxy_killed_before_the_lineage_record(cluster: &DevCluster, tokens: &Tokens, pause: &Marker) {
     const HELD: &str = "held before the lineage record";
     let before = described(cluster).await;
@@ -326,14 +326,14 @@ fn catches_a_promotion_that_is_not_finished_by_the_next() {
     );
 }
 
-/// What a random round does.
+/// The fault of one random round.
 #[derive(Clone, Copy, Debug)]
 enum Round {
     Kill(Victim, Duration),
     BeforeLineage,
 }
 
-/// A splitmix64 sequence: the same seed gives the same rounds.
+/// Returns `count` random rounds. The same seed gives the same rounds (splitmix64).
 fn random_rounds(mut seed: u64, count: usize) -> Vec<Round> {
     let mut next = |below: u64| {
         seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);

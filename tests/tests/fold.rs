@@ -1,5 +1,5 @@
-//! A journal that folds: its size has a bound, every base is what the stream comes to from its very first byte, and nobody
-//! notices.
+//! Compaction bounds the journal's size. Every base equals a replay of the stream from its first byte, and clients and replicas are not
+//! affected.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -13,20 +13,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
-/// One fold under load: a replica forks and sends its RDB, a scratch server is fed, three nodes are.
+/// The time allowed for one compaction under load. A replica forks and sends its RDB, a scratch server is fed, and three nodes receive the
+/// base.
 const ONE_FOLD: Duration = Duration::from_secs(90);
-/// A fold is due after so much.
+/// The number of bytes after which a compaction is due.
 const FOLD_AT: u64 = 2 << 20;
-/// Values of the keys that are overwritten all the time.
+/// The size of the values that are constantly overwritten.
 const VALUE: usize = 1024;
-/// How many there are of them.
+/// The number of keys of each kind.
 const KEYS: u32 = 2000;
 /// Each pipeline costs the nodes one append, so the load sends several rounds of writes at once.
 const ROUNDS_PER_PIPELINE: u32 = 6;
-/// How long those live that are gone when their time is over, at most.
+/// The longest time to live of the short-lived keys.
 const SHORT_LIVED: Duration = Duration::from_secs(3);
 
-/// Clusters that fold often; `retain` says what their nodes keep of the past.
+/// Returns options for a cluster that compacts often. `retain` is the nodes' retention flag.
 fn options(retain: &str) -> Options {
     let journal = |arg: &str| ("journal", arg.to_owned());
     Options {
@@ -34,7 +35,7 @@ fn options(retain: &str) -> Options {
             journal(retain),
             journal(&format!("--fold-at-bytes={FOLD_AT}")),
             journal("--segment-bytes=262144"),
-            // Otherwise each fold waits for further replicas that could be given the same RDB.
+            // Otherwise each compaction waits for more replicas that could share the RDB.
             ("replica", "--repl-diskless-sync-delay".to_owned()),
             ("replica", "0".to_owned()),
         ],
@@ -42,7 +43,7 @@ fn options(retain: &str) -> Options {
     }
 }
 
-/// Keys of all kinds that are written to until it is dropped, so that what is folded is no heap of the same.
+/// A load that writes keys of all types until it is dropped, so that compaction sees varied data.
 struct Load(Arc<AtomicBool>);
 
 impl Load {
@@ -52,7 +53,7 @@ impl Load {
         tokio::spawn(async move {
             let mut n = 0_u32;
             while !stopped.load(Ordering::Relaxed) {
-                // What is refused during a failover is tried again over another connection.
+                // After an error during a failover, retry on a new connection.
                 let mut conn = connect(port).await;
                 while !stopped.load(Ordering::Relaxed) && write(&mut conn, n).await.is_ok() {
                     n += ROUNDS_PER_PIPELINE;
@@ -107,7 +108,7 @@ fn add_round(pipe: &mut redis::Pipeline, n: u32) {
         .arg("f")
         .arg(n)
         .ignore();
-    // Some go for good, and some are gone when their time is over, while a fold may be under way.
+    // Some keys are deleted and some expire, possibly during a compaction.
     pipe.cmd("SET")
         .arg(key("gone"))
         .arg(n)
@@ -129,7 +130,7 @@ fn size_of(dir: &Path) -> u64 {
     entries.flatten().map(size).sum()
 }
 
-/// What the largest node has on its disk.
+/// Returns the disk usage of the largest node.
 fn largest(cluster: &DevCluster) -> u64 {
     let sizes = (1..=3).map(|n| size_of(&cluster.dir.join(format!("journal-{n}/data"))));
     sizes.max().unwrap()
@@ -155,10 +156,10 @@ async fn next_base(cluster: &DevCluster, old: Option<BaseName>) -> Base {
     .await
 }
 
-/// Waits until nobody writes, and everybody holds the same offset; returns it. The first of `servers` is the master.
+/// Waits until writes have stopped and all `servers` are at the journal's tail, and returns that offset. The first server is the master.
 async fn at_rest(cluster: &DevCluster, servers: &mut [MultiplexedConnection]) -> u64 {
     let journal = cluster.journal();
-    // A key whose time is over is there until the master comes across it: at any moment, with another DEL.
+    // An expired key stays until the master finds it, which could add a DEL at any moment.
     tokio::time::sleep(SHORT_LIVED).await;
     let mut touch = redis::cmd("EXISTS");
     touch.arg((0..KEYS).map(|n| format!("gone:{n}")).collect::<Vec<_>>());
@@ -212,11 +213,11 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
         full_syncs,
         "clients and replicas notice nothing"
     );
-    // What is behind a fold's begin is written while it is under way.
+    // Writes continue while a compaction runs.
     let bytes = aside.len();
     println!("{bytes} bytes were written; nodes have had {sizes:?}");
 
-    // A journal node that lost its disk, a replica that is new, and one whose disk is, and a master that dies.
+    // Wipe a journal node, add a replica, wipe the other replica, and kill the master.
     cluster.wipe_and_replace(&cluster.leader().await).await;
     let replay = cluster.component("replay-1").address;
     let (host, replay_port) = replay.split_once(':').unwrap();
@@ -251,7 +252,7 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
     }
     wait_equal(&mut servers[0], &mut replayed).await;
     outcome.assert_kept_by(&mut replayed).await;
-    // What is retained, the next base on its way, what is behind the last one until a fold is due, and what is written during one.
+    // The bound covers the retained history, the next base, the stream until a compaction is due, and the writes during a compaction.
     let most = sizes.iter().max().unwrap();
     assert!(*most < 8 * FOLD_AT, "nodes have {sizes:?} bytes");
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
@@ -266,12 +267,12 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
     cluster.down().await;
 }
 
-/// The scratch server's process, if there is one.
+/// Returns the scratch server's process id, if one runs.
 fn scratch(cluster: &DevCluster) -> Option<u32> {
     cluster.scratch_servers().pop()
 }
 
-/// What a fold leaves where it must not.
+/// Returns the scratch directories that compactions have left behind.
 fn litter(cluster: &DevCluster) -> Vec<String> {
     let names = |dir: &Path| -> Vec<String> {
         let entries = std::fs::read_dir(dir).unwrap().flatten();
@@ -286,7 +287,7 @@ fn litter(cluster: &DevCluster) -> Vec<String> {
         .collect()
 }
 
-/// Every node that says that it holds the journal's base gives all of it, as its checksum says.
+/// Asserts that every node that claims to hold the journal's base serves all of it, with the right digest.
 async fn assert_bases_are_whole(cluster: &DevCluster) {
     for endpoint in cluster.endpoints() {
         let config = redoubt_client::ClientConfig {
@@ -307,7 +308,7 @@ async fn assert_bases_are_whole(cluster: &DevCluster) {
             match reader.next().await {
                 Ok(Some(chunk)) => rdb.feed(&chunk).unwrap(),
                 Ok(None) => break,
-                // It was trimmed meanwhile, or the node was killed.
+                // The base was trimmed meanwhile, or the node was killed.
                 Err(e) => return println!("{endpoint} gave its base in part only: {e}"),
             }
         }
@@ -316,7 +317,7 @@ async fn assert_bases_are_whole(cluster: &DevCluster) {
     }
 }
 
-/// As [`rounds`], of kills.
+/// Returns the number of kills, as [`rounds`] does for compactions.
 fn kills() -> u32 {
     let kills = std::env::var("FOLD_KILLS").ok();
     kills.map_or(5, |n| n.parse().expect("FOLD_KILLS is a number"))
@@ -338,7 +339,7 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
     for round in 0..kills() {
         let last = base(&cluster).await.map(|b| b.name);
         folded.extend(last);
-        // Whatever the pause after the last failure is.
+        // Request a compaction, to skip the pause after the last failure.
         let _unless_no_leader = journal.compact(SOON).await;
         eventually("a fold that runs", ONE_FOLD, || async {
             match scratch(&cluster) {
@@ -387,7 +388,7 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
     outcome.assert_kept_by(&mut replayed).await;
     assert_equal(&mut servers[1], &mut replayed).await;
     wait_equal(&mut servers[0], &mut replayed).await;
-    // A replica that begins with the last base.
+    // Rebuild a replica, which starts from the last base.
     let rebuilt = cluster.rebuilt().await;
     assert_equal(&mut rebuilt.connect().await, &mut replayed).await;
     eventually("no litter", SOON, || {
@@ -420,7 +421,7 @@ async fn compact_folds_now_and_says_what_came_of_it() {
     );
     assert_eq!(base.db.get(), 0);
 
-    // A replica that somebody wrote to is found at the next fold, named, and made equal again.
+    // The next compaction detects a replica that a client has changed, names it, and makes it equal again.
     run(&mut proxy, "SET another 1").await;
     let mut replica = connect(cluster.port("replica-1")).await;
     run(
@@ -462,7 +463,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     for i in 0..40 {
         run(&mut proxy, &format!("SET k{i} v")).await;
     }
-    // The one that folds feeds nobody.
+    // The replay that compacts feeds no replica.
     let dir = cluster.dir.join("replay-2");
     std::fs::create_dir(&dir).unwrap();
     let args = [
@@ -484,7 +485,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     let before = base(&cluster).await.map(|b| b.name);
     run(&mut proxy, "SET another 1").await;
     let mut replica = connect(cluster.port("replica-1")).await;
-    // Loading the base takes it long enough for us to look.
+    // Slow down the load of the base, so that the test can observe it.
     run(
         &mut replica,
         "CONFIG SET key-load-delay 100000|CONFIG SET replica-read-only no|SET k7 tampered|CONFIG SET replica-read-only yes",
@@ -494,7 +495,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     let address = cluster.component("replica-1").address;
     assert_eq!(code, 1, "{out}{err}");
     assert!(err.contains(&address) && err.contains("differs"), "{err}");
-    // Without a link that is up nobody is promoted, and while it takes the base there is none.
+    // The replica's link is down while it loads the base, and a server is only promoted with its link up.
     let alarm = format!("{address} DIFFERS");
     for (what, differs, state) in [
         ("an alarm while it takes the base", true, " sync "),
@@ -513,7 +514,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
         .await;
     }
     wait_equal(&mut replica, &mut connect(cluster.port("master-1")).await).await;
-    // What was asked for is tried again by itself.
+    // The requested compaction is retried automatically.
     next_base(&cluster, before).await;
 }
 
@@ -525,7 +526,7 @@ fn catches_a_base_that_is_compared_with_itself() {
     );
 }
 
-/// The segment that a node's log begins in, as its directory names it.
+/// Returns the number of the editlog in which a node's log begins, from the file names in its directory.
 fn begins_in(cluster: &DevCluster, node: &str) -> Option<u32> {
     let names = std::fs::read_dir(cluster.dir.join(node).join("data")).ok()?;
     let number = |name: &str| name.strip_prefix("beginning-")?.parse().ok();
@@ -535,7 +536,7 @@ fn begins_in(cluster: &DevCluster, node: &str) -> Option<u32> {
         .max()
 }
 
-/// The lease is renewed all the time, and each renewal is an entry of the log.
+/// The lease is renewed constantly, and each renewal adds an entry to the log.
 #[tokio::test]
 async fn a_journal_that_nobody_writes_to_does_not_grow() {
     let cluster = DevCluster::start(Options {
@@ -543,7 +544,7 @@ async fn a_journal_that_nobody_writes_to_does_not_grow() {
             ("journal", "--segment-bytes=8192".to_owned()),
             ("journal", "--retain-seconds=0".to_owned()),
             ("proxy", "--lease-ms=1000".to_owned()),
-            // What a master sends its replicas to show that it lives is written, too.
+            // The master's pings to its replicas would be journalled too.
             ("master", "--repl-ping-replica-period".to_owned()),
             ("master", "3600".to_owned()),
             ("replica", "--repl-diskless-sync-delay".to_owned()),

@@ -1,5 +1,5 @@
-//! A server that is not the journal's is refused and left as it is; one that is too old is refused; one that is the
-//! journal's and stale is fed before anybody is served; one whose load failed is not promoted.
+//! Tests which servers the proxy accepts. It refuses a foreign server and leaves it unchanged, and it refuses a version that is too old. It
+//! feeds a stale server before it serves clients. It does not promote a server whose load failed.
 
 use crate::standby::{Interposed, Mode, Standby};
 use redis::aio::MultiplexedConnection;
@@ -12,14 +12,14 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// What the proxy logs when it does so.
+/// The proxy's log messages for these steps.
 const DEMOTES: &str = " a replica of the replay";
 const ACQUIRES: &str = "next: acquire the next epoch";
 const PROMOTES: &str = "next: promote the server";
 const REFUSES: &str = "refused: ";
 const AGAIN: Duration = Duration::from_secs(40);
 
-/// A cluster whose journal holds `k` = `newest`, and that nobody writes to any more.
+/// Starts a cluster whose journal holds `k` = `newest`, and stops its writer.
 async fn journal_without_a_writer() -> DevCluster {
     let cluster = DevCluster::start(Options::default()).await;
     set(&mut connect(cluster.port("proxy-1")).await, "k", "newest").await;
@@ -41,7 +41,7 @@ async fn epoch(cluster: &DevCluster) -> Option<Epoch> {
     described.expect("the journal answers").writer.epoch
 }
 
-/// Waits until the proxy serves, and reads `k` as the first thing that is read through it.
+/// Waits until the proxy serves, and returns the result of the first read of `k`.
 async fn first_read(port: u16) -> Option<String> {
     eventually("service", AGAIN, || async {
         let mut conn = try_connect(port).await?;
@@ -50,7 +50,7 @@ async fn first_read(port: u16) -> Option<String> {
     .await
 }
 
-/// A server with data that no journal knows.
+/// Starts a server with data that is in no journal.
 async fn with_data(args: &[&str]) -> Server {
     let server = Server::start(args).await;
     let mut conn = server.connect().await;
@@ -73,7 +73,7 @@ async fn with_data(args: &[&str]) -> Server {
     server
 }
 
-/// A server that holds the same, to compare with later.
+/// Starts a copy of `server` for a later comparison.
 async fn copy_of(server: &Server) -> Server {
     let (host, port) = ("127.0.0.1", server.port.to_string());
     let copy = Server::start(&["--replicaof", host, &port]).await;
@@ -88,7 +88,7 @@ async fn copy_of(server: &Server) -> Server {
     copy
 }
 
-/// The proxy refuses `server` in words that say why and what to do, serves nobody, and changes nothing.
+/// Asserts that the proxy refuses `server`, explains why and what to do, serves no client, and changes nothing.
 async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server) {
     let identity = async || {
         let mut conn = server.connect().await;
@@ -112,7 +112,7 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
     standby.says("refused: the server is", DEMOTES).await;
     let mut client = Raw::connect(standby.port).await;
     client.send(&[b"GET", b"k"]).await;
-    // It is looked at again meanwhile.
+    // The proxy inspects the server again during this time.
     client
         .stays_silent(Duration::from_secs(4), "what a foreign server holds")
         .await;
@@ -145,21 +145,21 @@ async fn a_server_with_data_that_is_not_the_journals_is_refused_and_left_as_it_i
     let copy = copy_of(&server).await;
     assert_left_alone(&cluster, &server, &copy).await;
 
-    // The same as somebody else's replica.
+    // The same applies to a replica of a foreign master.
     let port = server.port.to_string();
     let replica = Server::start(&["--replicaof", "127.0.0.1", &port]).await;
     wait_equal(&mut replica.connect().await, &mut copy.connect().await).await;
     assert_left_alone(&cluster, &replica, &copy).await;
     assert_equal(&mut server.connect().await, &mut copy.connect().await).await;
 
-    // Nor is it rebuilt into.
+    // `redoubt rebuild` also refuses the server.
     let endpoints = cluster.endpoints().join(",");
     let (code, _, err) = redoubt(&["rebuild", "--endpoints", &endpoints, "--into", &server.address()]).await;
     assert_eq!(code, 1, "{err}");
     assert!(err.contains(&server.address()) && err.contains("keys"), "{err}");
     assert_equal(&mut server.connect().await, &mut copy.connect().await).await;
 
-    // What the proxy says is to be done is done: an empty server, started as it says, is served.
+    // Follow the proxy's advice: an empty server, started as it says, is served.
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
     let empty = Server::start(&["--replicaof", host, port]).await;
@@ -187,7 +187,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
     let mut cluster = journal_without_a_writer().await;
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
-    // Everything else is as it should be: it would be served but for its version.
+    // Only the version keeps this server from being served.
     let server = Server::start(&["--replicaof", host, port]).await;
     let mut conn = server.connect().await;
     let version = info_field(&mut conn, "server", "redis_version").await;
@@ -214,7 +214,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
     standby.kill().await;
     cluster.down().await;
 
-    // `dev up` does not even start one.
+    // `dev up` refuses to start such a server.
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("redis-server");
     std::fs::write(
@@ -257,7 +257,7 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
     set(&mut proxy, "k", "newest").await;
     cluster.dev("stop", "proxy-1").await;
 
-    // Somebody starts it from its old file, as a master, and it takes a write that nobody's journal knows.
+    // Start the server as a master from its old file, and give it a write that is in no journal.
     let server = Server::start(&["--dir", &old.path().to_string_lossy()]).await;
     let mut conn = server.connect().await;
     let held: String = redis::cmd("GET").arg("k").query_async(&mut conn).await.unwrap();
@@ -329,8 +329,8 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     };
     eventually("a server that is fed to the tail", SOON, || fed("up", 1)).await;
 
-    // The proxy has looked and wants an epoch, which it gets only once the load has failed: a full sync emptied the
-    // server, it still says that it stands at the tail, and REPLICAOF NO ONE would succeed.
+    // The proxy has inspected the server and asks for an epoch, which it gets only after the load has failed. The full sync has then
+    // emptied the server. The server still reports the tail's offset, and REPLICAOF NO ONE would succeed.
     let journals = cluster.of_kind("journal");
     for node in &journals {
         cluster.signal(&node.name, Signal::STOP);
@@ -361,7 +361,7 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
         "it is no longer what this test is about"
     );
 
-    // Fed well, it is served.
+    // After a successful sync, the server is served.
     replay.lead_to(Mode::Through(cluster.port("replay-1")));
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
     wait_equal(

@@ -6,7 +6,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 const DOCUMENT: &str = include_str!("../../docs/high-availability.md");
 
-/// The document's configuration, for a cluster on this machine.
+/// Returns the document's configuration, adapted to a cluster on this machine.
 fn configuration(cluster: &DevCluster, port: u16) -> String {
     let begins = DOCUMENT.find("    defaults\n").expect("a configuration");
     let lines = DOCUMENT[begins..]

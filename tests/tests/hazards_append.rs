@@ -1,4 +1,4 @@
-//! H1 and H3 over real processes: who may write, and what becomes of a group that is larger than any buffer.
+//! Tests H1 and H3 with real processes: only one writer may append, and a transaction larger than any buffer stays atomic.
 
 use futures_util::future::join_all;
 use redoubt_client::{AppendError, AppendStart, Grant, Position, WriterError};
@@ -10,7 +10,7 @@ use redoubt_types::{HolderId, WallTime};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-/// So many bytes of a group are journalled when its writer is killed: more than a writer's window.
+/// How many bytes of a transaction are journalled when its writer is killed. This is more than a writer's window.
 const MIDWAY: u64 = 8 << 20;
 
 async fn position(cluster: &DevCluster) -> Position {
@@ -18,7 +18,7 @@ async fn position(cluster: &DevCluster) -> Position {
     described.expect("a quorum").position
 }
 
-/// Returns as soon as [`MIDWAY`] bytes behind `start` are journalled.
+/// Returns as soon as [`MIDWAY`] bytes after `start` are journalled.
 async fn until_midway(cluster: &DevCluster, start: u64) {
     let (journal, leader) = (cluster.journal(), cluster.leader().await);
     let leader = cluster.component(&leader).address;
@@ -33,7 +33,7 @@ async fn until_midway(cluster: &DevCluster, start: u64) {
     }
 }
 
-/// The fragments of the killed writer are in the journal, and nobody is shown them.
+/// Asserts that the journal holds the killed writer's fragments, and serves none of them.
 async fn assert_unfinished(cluster: &DevCluster) {
     let position = position(cluster).await;
     let bytes = served(&cluster.journal()).await;
@@ -44,8 +44,8 @@ async fn assert_unfinished(cluster: &DevCluster) {
     assert_eq!(bytes.len() as u64, position.tail.get());
 }
 
-/// What every h03 test ends with: acknowledged tokens are on the master, on the replica and in a server that
-/// was rebuilt from the journal alone, and the three are equal.
+/// Ends every h03 test. Asserts that the master, the replica and a server rebuilt from the journal alone are equal and hold all
+/// acknowledged tokens.
 async fn assert_all_kept(cluster: &DevCluster, tokens: Tokens) {
     let outcome = tokens.stop().await;
     assert!(outcome.acked_count() > 0);
@@ -79,7 +79,7 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     let what = "the value, before it was journalled";
     writer.closes_without_a_byte(Duration::from_secs(5), what).await;
 
-    // The server lives and has the value: the new proxy takes it over from there.
+    // The server still runs and has the value, so the new proxy captures it from there.
     cluster.restarted("proxy-1", killed).await;
     tokens.progress(20, Duration::from_secs(90)).await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -128,7 +128,7 @@ async fn h03_a_huge_transaction_whose_writer_dies_midway_is_there_as_a_whole_or_
     assert_unfinished(&cluster).await;
     drop(sending.await.expect("no panic"));
 
-    // The server has lost it, and the journal never had all of it.
+    // The server has lost the transaction, and the journal never had all of it.
     cluster.restarted("proxy-1", proxy).await;
     cluster.restarted("master-1", master).await;
     tokens.progress(20, Duration::from_secs(90)).await;
@@ -156,13 +156,13 @@ fn catches_a_transaction_that_is_served_in_part() {
     );
 }
 
-/// Sixteen would-be writers ask at the same time; returns those that were told yes.
+/// Lets sixteen writers request the epoch at the same time. Returns those that got it.
 async fn race(cluster: &DevCluster, lease: Duration) -> Vec<(HolderId, Grant)> {
     let askers = (1..=16).map(|n| {
         let journal = cluster.journal();
         async move {
             let holder = HolderId::new(1000 + n).unwrap();
-            // Each has a connection of its own before the race begins.
+            // Each writer opens its own connection before the race begins.
             journal.describe(Duration::from_secs(10)).await.expect("a quorum");
             tokio::task::yield_now().await;
             let granted = journal
@@ -215,7 +215,7 @@ async fn h01_of_writers_that_race_for_the_epoch_one_gets_it_and_the_others_are_f
             .await
             .expect("released");
     }
-    // An earlier epoch may not write any more, not even at the right place.
+    // An earlier epoch may no longer write, even at the right offset.
     let old = &epochs[0];
     let start = AppendStart {
         epoch: old.epoch,

@@ -1,4 +1,4 @@
-//! H11 and H25 over real processes: what blocks the fence delays replies, and ends nothing.
+//! Tests H11 and H25 with real processes: a blocked barrier delays replies but does not end the session.
 
 use redoubt_tests::{
     DevCluster, Options, Raw, Tokens, assert_catches, config_set, connect, contains, eventually, info_field,
@@ -8,19 +8,19 @@ use redoubt_types::Epoch;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
-/// How long a busy script runs. The server calls it busy after 20 ms.
+/// How long a busy script runs. The server reports it as busy after 20 ms.
 const BUSY: Duration = Duration::from_millis(2500);
-/// Writes, publishes, and then is busy.
+/// A script that writes, publishes and then keeps the server busy.
 const SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('PUBLISH', 'news', ARGV[1]) \
     local function us() local t = redis.call('TIME') return t[1] * 1000000 + t[2] end \
     local from = us() while us() - from < 2500000 do end return 'done'";
 
-/// A cluster whose server soon says that it is busy.
+/// Starts a cluster whose server has a short busy threshold.
 async fn quickly_busy() -> DevCluster {
     quickly_busy_with(Options::default()).await
 }
 
-/// The same, of clients that each have a connection to the server.
+/// Starts such a cluster, with a dedicated connection for each client.
 async fn quickly_busy_with_their_own() -> DevCluster {
     quickly_busy_with(Options {
         args: vec![("proxy", "--shared-upstream=false".to_owned())],
@@ -41,7 +41,8 @@ async fn epoch(cluster: &DevCluster) -> Option<Epoch> {
     described.expect("a quorum").writer.epoch
 }
 
-/// Waits until the server itself says that it is busy. `master` is a connection from before: a busy one is no good at greeting.
+/// Waits until the server reports that it is busy. `master` must already be connected, because a connection's handshake fails on a busy
+/// server.
 async fn is_busy(master: redis::aio::MultiplexedConnection) {
     eventually("a busy server", SOON, || {
         let mut master = master.clone();
@@ -55,7 +56,7 @@ async fn is_busy(master: redis::aio::MultiplexedConnection) {
     .await;
 }
 
-/// Starts the busy script through the proxy, and returns once the server says that it is busy.
+/// Starts the busy script through the proxy, and returns once the server reports that it is busy.
 async fn start_script(cluster: &DevCluster, key: &[u8]) -> (Raw, Instant) {
     let mut scripts = Raw::connect(cluster.port("proxy-1")).await;
     scripts.send(&[b"PING"]).await;
@@ -87,7 +88,7 @@ async fn h11_a_busy_script_delays_nobodys_refusal_and_ends_no_session() {
         assert!(began.elapsed() < BUSY, "this machine is too slow for this test");
         scripts.expect("$4\r\ndone\r\n", SOON).await;
         assert!(began.elapsed() >= BUSY, "the script was not busy for long enough");
-        // The same connections go on, under the same epoch.
+        // The same connections still work, under the same epoch.
         for client in [&mut reader, &mut comes, &mut scripts] {
             client.send(&[b"GET", b"busy:1"]).await;
             client.expect("$4\r\ntold\r\n", SOON).await;
@@ -113,7 +114,7 @@ async fn h25_what_a_busy_script_publishes_waits_for_its_effects() {
     subscriber
         .expect("*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n", SOON)
         .await;
-    // The server itself has sent the message long before the script ends: that is the hazard.
+    // This is the hazard: the server sends the message long before the script ends.
     let mut direct = Raw::connect(cluster.port("master-1")).await;
     direct.send(&[b"SUBSCRIBE", b"news"]).await;
     direct
@@ -167,7 +168,7 @@ async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
             "{text}"
         );
     }
-    // A pause is of clients, the server knows nothing of it: so a fence, and with it the answer, is not kept.
+    // The proxy pauses its clients without involving the server. So the barrier, and with it the reply, is not delayed.
     client.send(&[b"CLIENT", b"PAUSE", b"100000", b"WRITE"]).await;
     client.expect("+OK\r\n", SOON).await;
     client.send(&[b"SET", b"k", b"v"]).await;
@@ -175,7 +176,7 @@ async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
     ends.send(&[b"CLIENT", b"UNPAUSE"]).await;
     ends.expect("+OK\r\n", SOON).await;
     client.expect("+OK\r\n", SOON).await;
-    // In a transaction a refusal is an error like another: nothing of it happens.
+    // In a transaction, a refusal acts like any other error: the whole transaction is aborted.
     client.send(&[b"MULTI"]).await;
     client.expect("+OK\r\n", SOON).await;
     client.send(&[b"FAILOVER"]).await;
@@ -188,7 +189,7 @@ async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
             .is_some_and(|a| a.starts_with(b"-EXECABORT"))
     );
 
-    // One's own connection may be killed.
+    // A client may kill its own connection.
     client.send(&[b"CLIENT", b"ID"]).await;
     let id = client.read(SOON).await.expect("an id");
     let id = String::from_utf8_lossy(&id)
@@ -253,7 +254,7 @@ fn catches_a_cut_that_ends_the_session() {
     );
 }
 
-/// A script that nobody ends, begun through the proxy as `redis-cli` does.
+/// Starts an endless script through the proxy, as `redis-cli` would.
 async fn run_away(cluster: &DevCluster) -> Raw {
     let master = connect(cluster.port("master-1")).await;
     let mut script = Raw::connect(cluster.port("proxy-1")).await;
@@ -290,7 +291,7 @@ async fn h11_whoever_comes_can_end_a_script_that_does_not_end() {
 async fn a_cluster_whose_server_is_busy_ends_soon() {
     let mut cluster = quickly_busy().await;
     let _script = run_away(&cluster).await;
-    // A server that does not end by itself is killed after 30 s.
+    // The supervisor kills a server that does not exit within 30 s.
     let limit = redoubt_env::planted::patience(Duration::from_secs(4));
     let ended = tokio::time::timeout(limit, cluster.down()).await;
     ended.expect("the supervisor waits for the busy server");

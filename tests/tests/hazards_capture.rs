@@ -1,4 +1,4 @@
-//! H13, and what is left when capture can't go on: a cut link, over real processes.
+//! Tests H13 with real processes: a cut capture link, and the recovery when capture can't continue.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -16,7 +16,7 @@ async fn epoch(cluster: &DevCluster) -> Option<Epoch> {
     described.expect("a quorum").writer.epoch
 }
 
-/// Kills the capture link while the proxy stands still, so that it can't be made again yet.
+/// Suspends the proxy and kills the capture link, so that the proxy can't reconnect yet.
 async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
     cluster.signal("proxy-1", Signal::STOP);
     let mut kill = redis::cmd("CLIENT");
@@ -39,7 +39,7 @@ async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
     .await;
 }
 
-/// Writes `megabytes` past the proxy, as an outsider does.
+/// Writes `megabytes` directly to the master, bypassing the proxy.
 async fn flood(master: &mut MultiplexedConnection, megabytes: usize) {
     let value = vec![b'x'; 64 << 10];
     for n in 0..megabytes * 16 {
@@ -65,7 +65,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
     tokens.progress(50, SOON).await;
     let (before, full_syncs) = (epoch(&cluster).await, cluster.full_syncs());
     let mut master = connect(cluster.port("master-1")).await;
-    // A read of something that is going to be lost, whose fence is asked behind it.
+    // Read a value that will be lost. The read's barrier is delayed.
     let mut reader = Raw::connect(port).await;
     reader.send(&[b"PING"]).await;
     reader.expect("+PONG\r\n", SOON).await;
@@ -113,7 +113,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
         .await
         .unwrap();
     assert_eq!(lost, 0, "what no journal has is still there");
-    // Before it served again it got a backlog that is large enough.
+    // The proxy enlarged the backlog before it served again.
     let backlog = info_field(&mut master, "replication", "repl_backlog_size").await;
     assert_eq!(backlog, (256 << 20).to_string());
     wait_equal(&mut master, &mut replica).await;
@@ -141,7 +141,7 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
     let tokens = Tokens::start(cluster.port("proxy-1"), 2, "burst");
     tokens.progress(50, SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
-    // All due at the same moment, and not removed before it comes.
+    // All keys expire at the same moment, and none is removed before the test allows it.
     redis::cmd("DEBUG")
         .arg("SET-ACTIVE-EXPIRE")
         .arg(0)

@@ -1,4 +1,4 @@
-//! H4 over real processes: disks that fill up, and disks that become slow.
+//! Tests H4 with real processes: disks that fill up, and disks that become slow.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{DevCluster, Options, Tokens, eventually, flip, place_of};
@@ -8,17 +8,17 @@ use std::time::Duration;
 const WRITERS: usize = 8;
 const SOON: Duration = Duration::from_secs(20);
 
-/// A cluster whose processes have bad disks as long as their ids stand in the file that is returned.
+/// Starts a cluster with a planted disk fault. The fault affects each process whose id is in the returned file.
 async fn with_bad_disks(bug: &str) -> (DevCluster, PathBuf, tempfile::TempDir) {
     with(bug, &[]).await
 }
 
-/// As [`with_bad_disks`], of nodes with these arguments besides.
+/// Like [`with_bad_disks`], with extra arguments for the nodes.
 async fn with(bug: &str, more: &[&str]) -> (DevCluster, PathBuf, tempfile::TempDir) {
     let keep = tempfile::tempdir().unwrap();
     let switch = keep.path().join("switch");
     let bugs: &'static str = format!("{bug}={}", switch.display()).leak();
-    // Small, so that they fill up soon.
+    // Use small sizes, so that the disks fill up soon.
     let small = ["--segment-bytes=1048576", "--reserve-bytes=8388608"];
     let options = Options {
         bugs,
@@ -32,13 +32,13 @@ async fn with(bug: &str, more: &[&str]) -> (DevCluster, PathBuf, tempfile::TempD
     (DevCluster::start(options).await, switch, keep)
 }
 
-/// The ids of these nodes' processes.
+/// Returns the process ids of these nodes.
 fn ids(cluster: &DevCluster, names: &[&str]) -> String {
     let pids = names.iter().filter_map(|n| cluster.component(n).pid);
     pids.map(|pid| pid.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Writes something large.
+/// Writes a large value.
 async fn write_big(proxy: &mut MultiplexedConnection, n: u32) -> redis::RedisResult<()> {
     let key = format!("big:{n}");
     redis::cmd("SET")
@@ -48,7 +48,7 @@ async fn write_big(proxy: &mut MultiplexedConnection, n: u32) -> redis::RedisRes
         .await
 }
 
-/// Writes until a node says `told`.
+/// Writes until the node's log contains `told`.
 async fn write_until(cluster: &DevCluster, node: &str, told: &str) {
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
     for n in 0..400 {
@@ -69,7 +69,7 @@ async fn h04_a_leader_whose_disk_is_full_hands_over_and_data_goes_on() {
     let pid = cluster.component(&leader).pid;
     std::fs::write(&switch, ids(&cluster, &[&leader])).unwrap();
     write_until(&cluster, &leader, "hands the leadership over").await;
-    // It says so before it does.
+    // The leader logs the handover before it happens.
     eventually("another leader", SOON, || async {
         (cluster.leader().await != leader).then_some(()).ok_or(&leader)
     })
@@ -100,7 +100,7 @@ async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
     let epoch = cluster.journal().describe(SOON).await.unwrap().writer.epoch;
     std::fs::write(&switch, &pids).unwrap();
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
-    // Not answered any more once the journal takes no more.
+    // These writes get no reply once the journal is full.
     let filler = tokio::spawn(async move {
         for n in 0..400 {
             if write_big(&mut proxy, n).await.is_err() {
@@ -115,7 +115,7 @@ async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
         })
         .await;
     }
-    // Nothing is acknowledged, and nothing ends: the lease is renewed, the log is read, for longer than the lease lasts.
+    // Wait longer than the lease lasts. No write is acknowledged, but the lease is still renewed and the log is still readable.
     tokio::time::sleep(Duration::from_secs(12)).await;
     let before = cluster.journal().describe(SOON).await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -124,7 +124,7 @@ async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
     assert!(after.confirmed, "the quorum is gone");
     assert_eq!(after.writer.epoch, epoch, "the lease was lost");
     assert_eq!(ids(&cluster, &names), pids, "a node ended");
-    // As soon as there is room it goes on.
+    // Writes resume as soon as there is space.
     std::fs::remove_file(&switch).unwrap();
     tokens.progress(200, SOON).await;
     filler.abort();
@@ -140,7 +140,7 @@ async fn a_leader_whose_disk_is_slow_holds_nobody_up_and_gives_the_leadership_aw
     tokens.progress(200, SOON).await;
     let leader = cluster.leader().await;
     std::fs::write(&switch, ids(&cluster, &[&leader])).unwrap();
-    // Each of its syncs takes 700 ms, and the disk counts as slow after 3 s: until then the majority goes on without it.
+    // Each of the leader's syncs takes 700 ms, and its disk counts as slow after 3 s. Until then, the majority commits without it.
     let begun = std::time::Instant::now();
     tokens.progress(500, SOON).await;
     println!("500 writes with a slow leader took {:?}", begun.elapsed());
@@ -159,12 +159,12 @@ async fn a_leader_whose_disk_is_slow_holds_nobody_up_and_gives_the_leadership_aw
     cluster.down().await;
 }
 
-/// How often a node has said `told`.
+/// Counts `told` in a node's log.
 fn said(cluster: &DevCluster, node: &str, told: &str) -> usize {
     cluster.log(node).matches(told).count()
 }
 
-/// Waits until a node has said `told` more often than `before`; does `meanwhile` again and again until then.
+/// Calls `meanwhile` repeatedly until the node's log contains `told` more often than `before`.
 async fn says_again(
     cluster: &DevCluster,
     node: &str,

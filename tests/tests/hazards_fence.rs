@@ -1,5 +1,5 @@
-//! H9 and H25 over real processes: whose offset is it, and is it a master's? Nothing that was held when the server changed is
-//! released.
+//! Tests H9 and H25 with real processes: a barrier's offset must come from the session's server, as a master. No reply that was held when
+//! the server changed is released.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Longer than a restart, a takeover and a full sync together.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// A cluster whose proxy can be held right before a fence, and before a cut capture link is made again.
+/// Starts a cluster with planted pauses, such as before a barrier or before capture reconnects.
 async fn cluster_with(pauses: &[&Marker], args: Vec<(&'static str, String)>) -> DevCluster {
     let planted: Vec<_> = pauses.iter().map(|p| p.planted()).collect();
     let options = Options {
@@ -24,7 +24,7 @@ async fn cluster_with(pauses: &[&Marker], args: Vec<(&'static str, String)>) -> 
     DevCluster::start(options).await
 }
 
-/// A client in service, which has written `k`.
+/// Returns a connected client that has written `k`.
 async fn client_of(cluster: &DevCluster) -> Raw {
     let mut client = Raw::connect(cluster.port("proxy-1")).await;
     client.send(&[b"SET", b"k", b"v"]).await;
@@ -53,7 +53,7 @@ async fn until_there(server: &MultiplexedConnection, key: &str) {
     .await;
 }
 
-/// Waits until `key` is on the replica: it is in the journal then.
+/// Waits until `key` is on the replica, which proves that it is in the journal.
 async fn journalled(cluster: &DevCluster, key: &str) {
     until_there(&connect(cluster.port("replica-1")).await, key).await;
 }
@@ -125,7 +125,7 @@ async fn h09_a_server_told_replicaof_and_no_one_from_outside_releases_nothing() 
     let mut client = client_of(&cluster).await;
     let mut master = connect(cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
-    // The fence must find out by itself: capture, whose link is cut by the change of role, does not come first.
+    // The barrier alone must detect the change. The role change also cuts capture's link, so hold capture back.
     fence.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
@@ -161,7 +161,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
         Marker::new("pause_before_fence"),
         Marker::new("pause_before_attach"),
     );
-    // A lease that lasts while this test does: the replid alone keeps the reply back.
+    // The lease outlasts this test, so only the replid keeps the reply back.
     let lease = vec![("proxy", "--lease-ms=20000".to_owned())];
     let mut cluster = cluster_with(&[&fence, &attach], lease).await;
     let mut client = client_of(&cluster).await;
@@ -172,7 +172,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     let leader = cluster.leader().await;
     let journals = cluster.of_kind("journal");
     let followers: Vec<_> = journals.iter().filter(|j| j.name != leader).collect();
-    // The journal goes on past the last fence, so that an offset of another history can lie between the two.
+    // Advance the journal past the last barrier, so that an offset of another history can lie between the two.
     fence.hold();
     set(&mut master, "filler", 64 << 10).await;
     journalled(&cluster, "filler").await;
@@ -183,7 +183,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     }
     client.send(&[b"SET", b"held", b"1"]).await;
     until_there(&master, "held").await;
-    // Another server's history, at an offset that the journal has committed long ago.
+    // Give the master another server's history, at an offset that the journal committed long ago.
     replicaof(&mut master, "127.0.0.1", &other.port.to_string()).await;
     until_there(&master, "seed").await;
     set(&mut elsewhere, "elsewhere", 8 << 10).await;
@@ -198,7 +198,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     }
     attach.let_go();
 
-    // What the server holds now is not the journal's: it is refused and left as it is. Restarted, it is fed.
+    // The server now holds foreign data, so the proxy refuses it and leaves it unchanged. After a restart it is fed.
     eventually("the refusal", AGAIN, || async {
         let log = cluster.log("proxy-1");
         let told = log.contains("the journal knows neither replid") && log.contains("--replicaof");
@@ -225,7 +225,7 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
     let mut cluster = DevCluster::start(Options::default()).await;
     drop(client_of(&cluster).await);
     cluster.dev("stop", "proxy-1").await;
-    // A proxy whose upstream is an address that can lead to another server.
+    // Start a proxy whose upstream address can be pointed at another server.
     let forward = Forward::start(cluster.port("master-1")).await;
     let (port, logs) = (redoubt_tests::free_port(), tempfile::tempdir().unwrap());
     let (listen, upstream) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", forward.port));
@@ -234,7 +234,7 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
         cluster.component("replay-1").address,
     );
     let args = ["--name", "cell-2", "--listen", &listen, "--upstream", &upstream];
-    // Each client comes to the server by a connection of its own, which leads where the address leads then.
+    // Each client gets a dedicated connection, which goes to the address's current target.
     let own = "--shared-upstream=false";
     let args = [&args[..], &["--endpoints", &endpoints, "--replay", &replay, own]].concat();
     let proxy = Program::start("redoubt-proxy", &args, &logs.path().join("proxy.log"));
@@ -288,7 +288,7 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         Marker::new("pause_before_fence"),
         Marker::new("pause_before_attach"),
     );
-    // The master will connect to the proxy too. On another thread, its refusal could end the failover before the client's fence.
+    // The master will also connect to the proxy. On another thread, the proxy's refusal could end the failover before the client's barrier.
     let one_thread = vec![("proxy", "--threads=1".to_owned())];
     let mut cluster = cluster_with(&[&fence, &attach], one_thread).await;
     let mut client = client_of(&cluster).await;
@@ -300,8 +300,8 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
     client
         .stays_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
-    // Past the proxy, which refuses it. The master looks for the replica that has everything: the capture. It takes itself for
-    // one of that, keeps its replid, and asks again and again where nobody answers.
+    // Send FAILOVER directly, since the proxy refuses it. The master picks capture as its up-to-date replica. It then acts as a replica of
+    // capture, keeps its replid, and retries an address that never answers.
     redis::cmd("FAILOVER").exec_async(&mut master).await.unwrap();
     eventually("the shape of a replica", SOON, || {
         let mut master = master.clone();
@@ -321,7 +321,7 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         .closes_without_a_byte(SOON, "a reply without a master's fence")
         .await;
     attach.let_go();
-    // Whoever began it ends it, unless it has ended by itself.
+    // Abort the failover, unless it has already ended.
     let ended = redis::cmd("FAILOVER").arg("ABORT").exec_async(&mut master).await;
     println!("FAILOVER ABORT: {ended:?}");
     serves_again(&cluster, "held", "1").await;

@@ -1,4 +1,4 @@
-//! H14 over real processes: a proxy that was stopped past its lease shows nothing of the past, whatever its clock says.
+//! Tests H14 with real processes: a proxy that was suspended past its lease returns no stale data, whatever its clock says.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -22,7 +22,7 @@ async fn h14_a_proxy_whose_clock_stood_still_in_a_pause_releases_no_read() {
     no_read_after_a_pause("quorum", Some(Marker::new("clock_loses"))).await;
 }
 
-/// Stops a proxy until another cell has written, and its clock too if `clock` is given.
+/// Suspends a proxy until another cell has written. If `clock` is given, the proxy's clock stops too.
 async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     let options = Options {
         bugs: clock.as_ref().map_or("", Marker::planted),
@@ -31,8 +31,8 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     };
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
-    // No byte moves the server's offset while the proxy is stopped: a read depends on nothing uncommitted, and
-    // only the lease keeps it back.
+    // Keep the server's offset constant while the proxy is suspended. The read then depends on nothing uncommitted, and only the lease
+    // keeps it back.
     let mut master = connect(cluster.port("master-1")).await;
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
     let mut reader = Raw::connect(port).await;
@@ -44,7 +44,7 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     let (proxy, stopped) = (cluster.signal("proxy-1", Signal::STOP), Instant::now());
     assert!(reader.send(&[b"GET", b"k"]).await);
     take_over_and_write(&cluster.journal(), b"k", b"new").await;
-    // The proxy can't be told that it is fenced: it must know by itself that it can't know.
+    // Suspend the nodes, so that the proxy can't learn that it is fenced. It must hold the read because it can't be sure.
     let journals = cluster.of_kind("journal");
     for node in &journals {
         cluster.signal(&node.name, Signal::STOP);
@@ -73,7 +73,7 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     )
     .await;
 
-    // It takes the next epoch by itself, and whoever reads then reads what the other cell wrote.
+    // The proxy acquires the next epoch by itself, and reads then return the other cell's write.
     eventually("a read through the proxy", Duration::from_secs(60), || async {
         let mut conn = try_connect(port).await?;
         let read: String = redis::cmd("GET").arg("k").query_async(&mut conn).await?;
@@ -122,7 +122,7 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
     let refused = journal.confirm_writer(epoch, holder, DEADLINE).await;
     refused.expect_err("another one writes");
 
-    // It does not know of its successor, and nobody can tell it.
+    // The old leader does not know about its successor, and no other node can inform it.
     let others = cluster
         .of_kind("journal")
         .into_iter()

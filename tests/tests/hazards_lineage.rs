@@ -1,4 +1,4 @@
-//! H15 over real processes: replicas across changes of lineage, with and without bytes between them.
+//! Tests H15 with real processes: replicas follow changes of replid, with and without bytes between the changes.
 
 use redoubt_tests::{
     DevCluster, Options, assert_catches, connect, eventually, info_field, try_connect, wait_equal,
@@ -28,7 +28,7 @@ async fn written(cluster: &DevCluster, key: &str) {
         .expect("SET");
 }
 
-/// Writes `key`, and waits until it is on the replica, whose name for its history is then the newest.
+/// Writes `key` and waits until it is on the replica. The replica must then have the newest replid.
 async fn written_and_fed(cluster: &DevCluster, key: &str) {
     written(cluster, key).await;
     let port = cluster.port("replica-1");
@@ -51,7 +51,7 @@ async fn written_and_fed(cluster: &DevCluster, key: &str) {
     );
 }
 
-/// Kills the master, and waits until it serves again; nobody writes meanwhile, and reading moves no offset.
+/// Kills the master and waits until it serves again. It only reads meanwhile, so the offset does not move.
 async fn promoted_again(cluster: &DevCluster, replids: usize) {
     let killed = cluster.kill("master-1");
     cluster.restarted("master-1", killed).await;
@@ -76,7 +76,7 @@ async fn promoted_again(cluster: &DevCluster, replids: usize) {
     .await;
 }
 
-/// How many full syncs the replay ever gave the component, and how often it let it continue.
+/// Returns how many full syncs and how many partial syncs the replay has given the component.
 fn syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
     let log = cluster.log("replay-1");
     let address = format!("address={:?}", cluster.component(name).address);
@@ -90,7 +90,7 @@ fn syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
 
 #[tokio::test]
 async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sync_in_all() {
-    // No PING moves the tail: an epoch without writes is one without bytes.
+    // No PING moves the tail, so an epoch without writes has no bytes.
     let quiet = ["--repl-ping-replica-period", "3600"];
     let options = Options {
         args: quiet.map(|arg| ("master", arg.to_owned())).to_vec(),
@@ -110,13 +110,13 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
         "the first of the two epochs, or the second, has bytes"
     );
     written_and_fed(&cluster, "second").await;
-    // A replica that had taken these bytes under an older name could not say that it holds them.
+    // A replica that had received these bytes under an older replid could not resume after them.
     let killed = cluster.kill("replay-1");
     cluster.restarted("replay-1", killed).await;
     written_and_fed(&cluster, "third").await;
     promoted_again(&cluster, before + 3).await;
     written_and_fed(&cluster, "fourth").await;
-    // Nor could its own next process.
+    // Nor could it resume after its own restart.
     cluster.dev("stop", "replica-1").await;
     written(&cluster, "fifth").await;
     cluster.dev("start", "replica-1").await;

@@ -1,4 +1,4 @@
-//! H12 over real processes: what a master with `min-replicas-to-write` hears of its capture.
+//! Tests H12 with real processes: the acknowledgements that capture sends to a master with `min-replicas-to-write`.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -9,10 +9,10 @@ use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
-/// So long a master here goes on without hearing of a replica, seconds.
+/// How many seconds the master accepts writes without an acknowledgement from a replica.
 const MAX_LAG: u64 = 3;
 
-/// A cluster whose master takes writes only while it hears of a replica, and sends no byte of its own accord.
+/// Starts a cluster whose master accepts writes only while a replica acknowledges, and sends no pings.
 async fn start(max_lag: u64, bugs: &'static str) -> DevCluster {
     let settings = [
         ("--min-replicas-to-write", "1".to_owned()),
@@ -38,7 +38,7 @@ async fn client_of(cluster: &DevCluster) -> Raw {
     client
 }
 
-/// Stops two of three nodes without killing them, or lets them go on.
+/// Suspends two of the three nodes, or resumes them.
 fn quorum_stopped(cluster: &DevCluster, stopped: bool) {
     for name in ["journal-1", "journal-2"] {
         cluster.signal(name, if stopped { Signal::STOP } else { Signal::CONT });
@@ -67,7 +67,7 @@ async fn until_there(master: &MultiplexedConnection, key: &str) {
     .await;
 }
 
-/// What the master says of its capture: the offset that it has heard, and how long ago, seconds.
+/// Returns the offset that the master last received from capture, and its age in seconds.
 async fn heard(master: &mut MultiplexedConnection) -> (u64, u64) {
     let capture = info_field(master, "replication", "slave0").await;
     let field = |name: &str| {
@@ -92,7 +92,7 @@ async fn h12_a_master_that_wants_replicas_takes_writes_as_long_as_capture_is_up(
     let mut client = client_of(&cluster).await;
     let mut master = connect(cluster.port("master-1")).await;
     for n in 0..2 {
-        // Nothing is committed for longer than the master's patience, and there is nothing to commit.
+        // Stay idle for longer than the master's maximum lag. There is nothing to commit meanwhile.
         tokio::time::sleep(Duration::from_secs(MAX_LAG + 1)).await;
         let (_, lag) = heard(&mut master).await;
         assert!(lag <= MAX_LAG, "it was last heard {lag} s ago");
@@ -180,7 +180,8 @@ async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_lon
     quorum_stopped(&cluster, true);
     first.send(&[b"SET", b"first", b"1"]).await;
     until_there(&master, "first").await;
-    // Two patiences and some: ours until nothing is repeated, and then its own.
+    // This takes a little over twice the maximum lag: capture first stops repeating its acknowledgement, and then the master's own limit
+    // passes.
     eventually("the master misses its replica", SOON, || {
         let mut master = master.clone();
         async move {
@@ -255,7 +256,7 @@ async fn h12_nothing_is_forwarded_while_capture_is_down() {
         }
     })
     .await;
-    // Forwarded now, it would be refused for want of replicas, or be where nothing captures it.
+    // If the proxy forwarded the write now, the master would refuse it for lack of replicas, or execute it without capture.
     writer.send(&[b"SET", b"held-back", b"1"]).await;
     reader.send(&[b"GET", b"k"]).await;
     writer

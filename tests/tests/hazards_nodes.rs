@@ -1,4 +1,4 @@
-//! H6 over real processes: a node that lost its disk is another node, and one cluster is begun once.
+//! Tests H6 with real processes: a node that lost its disk is a new node, and a cluster is bootstrapped only once.
 
 use bytes::BytesMut;
 use redoubt_client::{AppendStart, Client, ClientConfig};
@@ -28,7 +28,7 @@ async fn identify(address: &str) -> v1::IdentifyResponse {
     .await
 }
 
-/// Hands a seed to one node; a sentence when it is refused.
+/// Sends a bootstrap request to one node. Returns the message if the node refuses.
 async fn seed(address: &str, request: &v1::BootstrapRequest) -> Option<String> {
     let mut node = ClusterClient::connect(format!("http://{address}"))
         .await
@@ -37,7 +37,7 @@ async fn seed(address: &str, request: &v1::BootstrapRequest) -> Option<String> {
     told.into_inner().refused.map(|r| r.message)
 }
 
-/// For as long as three elections nobody leads, nothing is confirmed and nothing acknowledged.
+/// Asserts that, for the time of three elections, no node leads or confirms a tail, and no write is acknowledged.
 async fn assert_no_quorum(cluster: &DevCluster, tokens: &Tokens) {
     let (journal, acked) = (cluster.journal(), tokens.acked());
     let end = Instant::now() + ELECTIONS;
@@ -53,18 +53,18 @@ async fn assert_no_quorum(cluster: &DevCluster, tokens: &Tokens) {
     }
 }
 
-/// Which journal node meets which fate.
+/// The role of each journal node in the scenario.
 struct Fates {
-    /// Loses its disk and returns.
+    /// The node that loses its disk and returns.
     wiped: Component,
-    /// Lacks what the other two committed without it, and is left with the wiped one.
+    /// The node that misses commits of the other two, and then is alone with the wiped node.
     lags: Component,
-    /// Has everything, and dies.
+    /// The node that has all entries and dies.
     dies: Component,
 }
 
 impl Fates {
-    /// The node that lags led when it was stopped, or followed.
+    /// Assigns the roles. `lags_led` says whether the lagging node is the current leader.
     async fn of(cluster: &DevCluster, lags_led: bool) -> Fates {
         let leader = cluster.leader().await;
         let (mut leading, mut following): (Vec<_>, Vec<_>) = cluster
@@ -79,14 +79,14 @@ impl Fates {
         }
     }
 
-    /// Endpoints of the wiped node and the one that lags.
+    /// Returns the endpoints of the wiped node and the lagging node.
     fn left(&self) -> String {
         format!("{},{}", self.wiped.address, self.lags.address)
     }
 }
 
-/// Two nodes have committed what the third lacks. One of the two returns without its disk, and the other dies;
-/// then the third is there again, and `somebody` may try what they want.
+/// Two nodes commit entries that the third lacks. One of the two returns without its disk, and the other dies. The third then returns, and
+/// `somebody` runs an administrator's attempt at repair.
 async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl AsyncFn(&Fates)) {
     let mut cluster = DevCluster::start(Options::default()).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "h06");
@@ -115,7 +115,7 @@ async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl A
         "an empty disk has the identity of what was lost"
     );
 
-    // The node that died has everything, and with the one that lags it is a majority of the three that began.
+    // The dead node has all entries. Together with the lagging node it is a majority of the original three.
     cluster.dev("start", &dies.name).await;
     tokens.progress(100, Duration::from_secs(60)).await;
     let outcome = tokens.stop().await;
@@ -131,7 +131,7 @@ async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl A
 
 #[tokio::test]
 async fn h06_a_wiped_node_is_not_counted_and_not_bootstrapped_again() {
-    // A leader that was stopped is not the leader when it starts again, either.
+    // A stopped leader must also not resume as leader when it restarts.
     a_wiped_node_returns_while_a_peer_dies(true, async |fates| {
         let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &fates.left()]).await;
         assert_eq!(code, 1, "{out}{err}");
@@ -160,7 +160,7 @@ fn catches_an_identity_that_outlives_its_disk() {
 #[tokio::test]
 async fn h06_a_wiped_node_seeded_by_hand_has_no_vote_in_the_old_cluster() {
     a_wiped_node_returns_while_a_peer_dies(false, async |fates| {
-        // Somebody insists: the same cluster, with the new incarnation in the old one's place.
+        // Force a bootstrap of the same cluster, with the new node id in place of the old one.
         let new = identify(&fates.wiped.address).await;
         let known = identify(&fates.lags.address).await;
         let mut members = known.members.clone();
@@ -186,7 +186,7 @@ fn catches_votes_of_any_incarnation() {
     );
 }
 
-/// A journal node of the test's own.
+/// Starts a single journal node.
 fn node(dir: &std::path::Path, name: &str, address: &str) -> Program {
     let data = dir.join(name);
     let data = data.to_string_lossy().into_owned();
@@ -221,7 +221,7 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
         replid: "c".repeat(40),
         members,
     };
-    // One of three knows, and dies.
+    // Only one of the three nodes gets the request, and is then killed.
     assert_eq!(seed(&addresses[1], &begun).await, None);
     nodes[1].take().expect("it runs").kill().await;
     nodes[1] = Some(node(dir.path(), names[1], &addresses[1]));
@@ -247,7 +247,7 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
     }
 }
 
-/// The nodes are one journal that begins under `replid`: what is written once is served by each of them.
+/// Asserts that the nodes form one journal that begins under `replid`: each node serves a write that was appended once.
 async fn assert_one_journal(addresses: &[String], replid: &str) {
     let of = |endpoints: &[String]| {
         let config = ClientConfig {

@@ -1,4 +1,4 @@
-//! H8 over real processes: nodes come back with less than they served, and no replica is synced anew for that.
+//! Tests H8 with real processes: a node restarts with less than the journal has served, and this causes no full sync of a replica.
 
 use redoubt_tests::{
     DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, try_connect, wait_equal,
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// A replica tries again every second, and waits 5 s for a silent master here.
+/// A replica retries every second, and here it waits 5 s for a silent master.
 const SEVERAL_ATTEMPTS: Duration = Duration::from_secs(7);
 
 async fn start() -> DevCluster {
@@ -19,7 +19,7 @@ async fn start() -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Cuts the link of every replica to its replay: it asks for the stream's next byte again.
+/// Cuts every replica's link to its replay. Each replica then asks again for its next byte.
 async fn cut_links(cluster: &DevCluster) {
     for replica in cluster.of_kind("replica") {
         let mut conn = connect(cluster.port(&replica.name)).await;
@@ -35,7 +35,7 @@ async fn offset_of(cluster: &DevCluster, replica: &str) -> u64 {
     offset.parse().expect("an offset")
 }
 
-/// Waits until every replica's link is up: it was answered, and continues.
+/// Waits until every replica's link is up again.
 async fn all_linked(cluster: &DevCluster) {
     for replica in cluster.of_kind("replica") {
         let port = cluster.port(&replica.name);
@@ -53,8 +53,8 @@ async fn all_linked(cluster: &DevCluster) {
     }
 }
 
-/// Ends the writing: the replicas and a server rebuilt from the journal alone are equal to the master, and hold
-/// everything that was acknowledged.
+/// Stops the load. Asserts that the replicas and a server rebuilt from the journal alone equal the master and hold every acknowledged
+/// write.
 async fn assert_nothing_lost(cluster: &DevCluster, tokens: Tokens) {
     let outcome = tokens.stop().await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -73,7 +73,7 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
     tokens.progress(100, SOON).await;
     cluster.dev("stop", "journal-1").await;
     tokens.progress(500, SOON).await;
-    // The replicas have more than node 1: also if it was what their replay read from.
+    // Wait until the replicas are ahead of node 1, even if their replay was reading from that node.
     let now = cluster.journal().describe(SOON).await.expect("a quorum answers");
     for replica in cluster.of_kind("replica") {
         eventually(&format!("{} ahead of node 1", replica.name), SOON, || async {
@@ -84,7 +84,7 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
     }
     let full_syncs = cluster.full_syncs();
 
-    // Node 1 returns, and nobody is there who could tell it what it missed.
+    // Node 1 returns while no peer can send it the missing entries.
     for name in ["journal-2", "journal-3"] {
         cluster.signal(name, Signal::STOP);
     }
@@ -149,7 +149,7 @@ async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_
         cluster.dev("start", name).await;
         let (journal, address) = (cluster.journal(), cluster.component(name).address);
         eventually(&format!("{name} confirmed again"), SOON, || async {
-            // At every moment of its return replicas ask.
+            // Make the replicas reconnect at every stage of the node's return.
             cut_links(&cluster).await;
             let node = journal.describe_node(&address, true).await;
             match node {
@@ -160,7 +160,7 @@ async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_
         .await;
         all_linked(&cluster).await;
     }
-    // And all of them at once.
+    // Now restart all nodes at once.
     tokens.progress(200, SOON).await;
     for name in ["journal-1", "journal-2", "journal-3"] {
         cluster.kill(name);

@@ -1,4 +1,4 @@
-//! H2 over real processes: an append whose answer never came is there once, or it is nobody's.
+//! Tests H2 with real processes: an append without a response is stored once, or is neither stored nor acknowledged.
 
 use redoubt_tests::{
     DevCluster, Marker, Options, Raw, assert_catches, connect, contains, eventually, info_field, served,
@@ -10,7 +10,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(10);
 /// Longer than a restart, a takeover and a full sync together.
 const AGAIN: Duration = Duration::from_secs(60);
-/// A hold that is longer than any of these tests: only what they are about ends it.
+/// A release deadline longer than any of these tests, so that it never ends a hold.
 const PATIENT: &str = "--release-deadline-ms=120000";
 
 async fn cluster_with(pause: &Marker, args: &[&str]) -> DevCluster {
@@ -22,7 +22,7 @@ async fn cluster_with(pause: &Marker, args: &[&str]) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// A client in service, which has pushed `begun`.
+/// Returns a connected client that has pushed `begun`.
 async fn client_of(cluster: &DevCluster) -> Raw {
     let mut client = Raw::connect(cluster.port("proxy-1")).await;
     client.send(&[b"RPUSH", b"list", b"begun"]).await;
@@ -60,7 +60,7 @@ async fn until_served(cluster: &DevCluster) {
     .await;
 }
 
-/// The list holds exactly `wanted` on the master, on the replica, and in a server rebuilt from the journal alone.
+/// Asserts that the list is exactly `wanted` on the master, on the replica, and in a server rebuilt from the journal alone.
 async fn assert_list(cluster: &DevCluster, wanted: &[&str]) {
     let (master, replica) = (cluster.port("master-1"), cluster.port("replica-1"));
     wait_equal(&mut connect(master).await, &mut connect(replica).await).await;
@@ -78,7 +78,7 @@ async fn h02_an_append_whose_answers_are_lost_is_there_once_and_acknowledged_onc
     let mut client = client_of(&cluster).await;
     lost.hold();
     client.send(&[b"RPUSH", b"list", b"once"]).await;
-    // It is committed, and repeated again and again, since its writer can't know that.
+    // The append is committed. The writer can't know that, so it keeps retrying.
     until_pushed(cluster.port("replica-1"), "once").await;
     client
         .stays_silent(Duration::from_secs(2), "a write whose append was not answered")
@@ -147,7 +147,7 @@ async fn h02_what_stands_now_where_a_write_was_to_be_does_not_acknowledge_it() {
     let renewal = Marker::new("pause_before_renewal");
     let mut cluster = cluster_with(&renewal, &[PATIENT, "--lease-ms=6000"]).await;
     let mut client = client_of(&cluster).await;
-    // Only its append can tell this proxy that it is fenced.
+    // Hold the lease renewals, so that the proxy can learn only from its append that it is fenced.
     renewal.hold();
     tokio::time::sleep(Duration::from_millis(500)).await;
     let nodes = cluster.of_kind("journal");
@@ -156,12 +156,12 @@ async fn h02_what_stands_now_where_a_write_was_to_be_does_not_acknowledge_it() {
     }
     client.send(&[b"RPUSH", b"list", b"lost"]).await;
     until_pushed(cluster.port("master-1"), "lost").await;
-    // Its fence is received while the lease lasts: only that it is not committed keeps the reply back.
+    // The barrier completes while the lease is valid, so only the missing commit keeps the reply back.
     client
         .stays_silent(Duration::from_millis(500), "a write that no node has")
         .await;
     cluster.signal("proxy-1", Signal::STOP);
-    // The append waits in a socket of the leader's: it dies with it.
+    // The append waits in the leader's socket, and is lost when the leader is killed.
     for node in &nodes {
         let killed = cluster.kill(&node.name);
         cluster.restarted(&node.name, killed).await;

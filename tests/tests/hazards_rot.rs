@@ -1,4 +1,4 @@
-//! H7 over real processes: a record that changes on one node's disk is read from another, and never passed on.
+//! Tests H7 with real processes: a corrupt record on one node's disk is never served, and is read from another node instead.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// Values that are written, of 10 KB each.
+/// The number of values written, of 10 KB each.
 const VALUES: usize = 150;
 
-/// Value `n`: a text that stands nowhere else.
+/// Returns value `n`, a text that appears nowhere else.
 fn value(n: usize) -> Vec<u8> {
     let word = format!("[value {n:04}]");
     word.as_bytes().iter().copied().cycle().take(10 << 10).collect()
@@ -29,9 +29,9 @@ async fn write_values(proxy: &mut MultiplexedConnection) {
     }
 }
 
-/// Where value `n` lies on the disk of `node`: the file and a byte in the middle of it.
+/// Finds value `n` on the disk of `node`. Returns the file and a position in the middle of the value.
 fn place_of(cluster: &DevCluster, node: &str, n: usize) -> (PathBuf, u64) {
-    // The first bytes are enough to find it: they stand nowhere else.
+    // The first bytes are unique, so they are enough for the search.
     let (path, at) = redoubt_tests::place_of(cluster, node, &value(n)[..64]);
     (path, at + 5000)
 }
@@ -39,7 +39,7 @@ fn place_of(cluster: &DevCluster, node: &str, n: usize) -> (PathBuf, u64) {
 #[tokio::test]
 async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
     let options = Options {
-        // Hardly anything is served from memory.
+        // With a tiny cache, almost all reads go to the disk.
         args: vec![("journal", "--cache-bytes=65536".to_owned())],
         ..Options::default()
     };
@@ -49,7 +49,7 @@ async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
     let mut replica = connect(cluster.port("replica-1")).await;
     wait_equal(&mut master, &mut replica).await;
     let before = served(&cluster.journal()).await;
-    // Each node has another record that it can't serve: wherever a reader begins, it must go elsewhere.
+    // Corrupt a different record on each node, so that every reader must switch nodes.
     for (node, n) in [("journal-1", 20), ("journal-2", 50), ("journal-3", 80)] {
         let (path, at) = place_of(&cluster, node, n);
         flip(&path, at);
@@ -59,7 +59,7 @@ async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
     assert!(after.starts_with(&before), "the journal serves something else");
     let fresh = cluster.rebuilt().await;
     assert_equal(&mut master, &mut fresh.connect().await).await;
-    // A replica that lost its data is fed from the beginning, by a replay that says where it could not read.
+    // A replica that lost its data is fed from the beginning, so its replay also meets the corrupt records.
     cluster.dev("stop", "replica-1").await;
     let dump = cluster.dir.join("replica-1/dump.rdb");
     if dump.exists() {
@@ -111,7 +111,7 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     for node in &nodes {
         cluster.dev("stop", &node.name).await;
     }
-    // The one that led stays away: the others have only each other.
+    // The former leader stays down, so the other two must repair each other.
     let dir = cluster.dir.to_string_lossy().into_owned();
     let mut rotten = Vec::new();
     for (node, n) in nodes[1..].iter().zip([30, 60]) {
@@ -151,7 +151,7 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     tokens.progress(50, Duration::from_secs(20)).await;
     cluster.dev("start", &nodes[0].name).await;
     confirmed(&cluster, &nodes[0].address).await;
-    // What was repaired is served like the rest, by each of the two alone.
+    // The journal serves the repaired records like all others.
     let all = served(&cluster.journal()).await;
     for n in [30, 60] {
         let value = value(n);
@@ -217,7 +217,7 @@ async fn verify_tells_whole_from_damaged_from_unchecked() {
         std::fs::read(&editlog).unwrap() == rotten,
         "verify changed something"
     );
-    // The next start mends both.
+    // The next start repairs both files.
     cluster.dev("start", &node.name).await;
     confirmed(&cluster, &node.address).await;
     cluster.dev("stop", &node.name).await;
@@ -236,7 +236,7 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
     write_values(&mut connect(cluster.port("proxy-1")).await).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h07");
     tokens.progress(50, SOON).await;
-    // The leader and a follower, in different places, at the same time.
+    // Corrupt the leader and a follower at the same time, in different places.
     let leader = cluster.leader().await;
     let mut nodes = cluster.of_kind("journal");
     nodes.sort_by_key(|n| n.name != leader);
@@ -297,7 +297,7 @@ async fn verify_of_a_running_cluster_has_every_node_read_all_it_holds() {
         );
     }
 
-    // What rotted is told, repaired by the node itself, and then all is whole again.
+    // `verify` reports the corruption, the node repairs it, and `verify` then passes again.
     let node = cluster.of_kind("journal").remove(0);
     let (path, at) = place_of(&cluster, &node.name, 30);
     flip(&path, at);
@@ -324,7 +324,7 @@ async fn verify_of_a_running_cluster_has_every_node_read_all_it_holds() {
         "{out}"
     );
 
-    // A node that is not there can't be checked.
+    // A stopped node can't be checked.
     cluster.dev("stop", &node.name).await;
     let (code, told, err) = verify().await;
     assert_eq!(code, 2, "{told} {err}");

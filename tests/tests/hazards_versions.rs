@@ -1,5 +1,7 @@
-//! H17, H23, H24 over real servers of several versions: one that could pass over what the journal holds is not promoted, however
-//! well it is fed; a newer one is; one that is too old is refused with the reason; each reads what a full sync begins with.
+//! Tests H17, H23 and H24 with real servers of several versions.
+//!
+//! A server that could skip the journal's commands is not promoted, even if it is fully fed. A newer server is promoted. A server that is
+//! too old is refused with the reason. Every version can read the base that starts a full sync.
 
 use crate::standby::Standby;
 use redoubt_client::Session;
@@ -15,7 +17,7 @@ const AGAIN: Duration = Duration::from_secs(40);
 const PROMOTES: &str = "next: promote the server";
 const ACQUIRES: &str = "next: acquire the next epoch";
 
-/// A cluster whose servers have these arguments.
+/// Starts a cluster whose servers have these arguments.
 async fn cluster_of(args: &[&str]) -> DevCluster {
     let of = |kind| args.iter().map(move |arg| (kind, (*arg).to_owned()));
     let options = Options {
@@ -25,7 +27,7 @@ async fn cluster_of(args: &[&str]) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// A cluster whose journal holds `k`, written in a database that not every server has, and that nobody writes to any more.
+/// Starts a cluster whose journal holds `k`, also in a database that not every server has, and stops its writer.
 async fn journal_without_a_writer() -> DevCluster {
     let cluster = cluster_of(&["--databases", "32"]).await;
     run(
@@ -37,7 +39,7 @@ async fn journal_without_a_writer() -> DevCluster {
     cluster
 }
 
-/// A replica of the cluster's replay.
+/// Starts a replica of the cluster's replay.
 async fn fed(cluster: &DevCluster, program: &Path, args: &[&str]) -> Server {
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
@@ -64,7 +66,7 @@ async fn session(cluster: &DevCluster) -> Session {
         .expect("a session")
 }
 
-/// A proxy in front of `server` says `words`, and the server stays a replica.
+/// Asserts that a proxy in front of `server` logs `words`, and that the server stays a replica.
 async fn refused(cluster: &DevCluster, server: &Server, words: &str) {
     let before = session(cluster).await;
     let standby = Standby::start(cluster, server.port, None).await;
@@ -80,7 +82,7 @@ async fn refused(cluster: &DevCluster, server: &Server, words: &str) {
 async fn h17_a_server_that_could_pass_over_the_journals_commands_is_not_promoted() {
     let mut cluster = journal_without_a_writer().await;
     let stock_server = Path::new("redis-server");
-    // It counts no error: SELECT 30 fails, and what follows lands in database 0.
+    // This server counts no error: SELECT 30 fails, and the following commands go to database 0.
     let fewer = fed(&cluster, stock_server, &["--databases", "16"]).await;
     refused(&cluster, &fewer, "start it with `--databases 32`").await;
     drop(fewer);
@@ -127,7 +129,7 @@ async fn h17_a_newer_server_is_promoted_and_then_an_older_one_is_not() {
     let endpoints = cluster.endpoints().join(",");
     let (_, status, _) = redoubt(&["status", "--endpoints", &endpoints]).await;
     assert!(status.contains("valkey 9.1.2, 32 databases"), "{status}");
-    // Of the same version, since FUNCTION DUMP tells the version.
+    // Use the same version, since FUNCTION DUMP contains the version.
     let rebuilt = Server::start_debuggable(&stock("valkey-9.1.2"), &["--databases", "32"]).await;
     cluster.rebuild_into(&rebuilt).await;
     wait_equal(&mut newer.connect().await, &mut rebuilt.connect().await).await;
@@ -155,7 +157,8 @@ async fn h17_a_server_without_the_journals_module_is_not_promoted() {
     run(&mut connect(cluster.port("proxy-1")).await, add).await;
     let recorded = session(&cluster).await.server;
     assert!(recorded.ends_with(", module bf 20802"), "{recorded}");
-    // Its commands mean the same on a replica, after a restart of the master, and in a server of the journal alone.
+    // The module's commands give the same result on a replica, after a restart of the master, and in a server rebuilt from the journal
+    // alone.
     let killed = cluster.kill("master-1");
     cluster.restarted("master-1", killed).await;
     eventually("service again", AGAIN, || async {
@@ -203,7 +206,7 @@ fn catches_a_server_that_is_promoted_without_the_module() {
     );
 }
 
-/// As long as the journal is never trimmed, the only base is the empty one that a full sync begins with.
+/// Until the journal is trimmed, a full sync starts with an empty base.
 #[tokio::test]
 async fn h24_every_server_reads_the_base_that_a_full_sync_begins_with() {
     let mut cluster = journal_without_a_writer().await;

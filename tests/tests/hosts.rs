@@ -1,7 +1,7 @@
-//! Three journal nodes, two cells and their clients on hosts of their own, to which everything happens that happens to hosts: nothing
-//! that was acknowledged is lost, and no answer shows what is lost or older than what somebody was told before.
+//! Runs three journal nodes, two cells and their clients on separate hosts, and injects host and network faults. No acknowledged write is
+//! lost. No reply shows lost data, or data older than an earlier reply.
 //!
-//! What clients saw is checked for linearizability, each register's history by itself. `make hosts` runs many rounds.
+//! The test checks each register's history for linearizability. `make hosts` runs many rounds.
 
 mod net;
 mod page;
@@ -19,26 +19,26 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(60);
-/// Clients, and registers that they share.
+/// The numbers of clients and of shared registers.
 const CLIENTS: u64 = 6;
 const REGISTERS: u64 = 3;
-/// How long a host is slow, cut off or unheard.
+/// How long a host stays slow or partitioned.
 const LASTING: Duration = Duration::from_secs(3);
-/// How long a client waits for an answer before it asks elsewhere.
+/// How long a client waits for a reply before it tries the other cell.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// What happens to a host, or to a program on it.
+/// A fault of a host, or of a program on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Fault {
     KillHost(Host),
     KillProgram(Name),
     Pause(Name, Duration),
     CutOff(Host),
-    /// What the first sends does not reach the others.
+    /// Packets from the host do not reach the listed hosts.
     Unheard(Host, Vec<Host>),
-    /// What the others send does not reach the first.
+    /// Packets from the listed hosts do not reach the host.
     Deaf(Host, Vec<Host>),
-    /// Both at once.
+    /// Packets are lost in both directions.
     Parted(Host, Vec<Host>),
     Slow(Host),
 }
@@ -71,7 +71,7 @@ impl Fault {
         }
     }
 
-    /// Does it; returns how long it has to last.
+    /// Injects the fault. Returns how long it must last.
     fn strike(&self, programs: &Programs) -> Duration {
         match self {
             Fault::KillHost(host) => {
@@ -91,7 +91,7 @@ impl Fault {
                 Fault::Deaf(*host, others.clone()).strike(programs);
             }
             Fault::Slow(host) => {
-                // Not every kernel delays what is sent; then the host itself is slow.
+                // Not every kernel can delay packets. In that case, slow down the host's programs instead.
                 if host.slow_down().is_err() {
                     programs.stutter(host.name, LASTING);
                 }
@@ -110,14 +110,14 @@ impl Fault {
     }
 }
 
-/// A connection to a cell, as simple as can be.
+/// A minimal client of a cell.
 struct Client {
     conn: Option<TcpStream>,
     cell: usize,
 }
 
 impl Client {
-    /// Sends a command; returns its answer's first line, and what follows of a bulk string.
+    /// Sends a command. Returns the reply's first line, or the content of a bulk string.
     fn ask(&mut self, command: &str) -> std::io::Result<String> {
         if self.conn.is_none() {
             let at = format!("{}:6379", CELLS[self.cell % 2].address());
@@ -157,7 +157,7 @@ fn line(conn: &mut TcpStream) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// What clients did, by register.
+/// The clients' operations, by register.
 #[derive(Clone)]
 struct Histories {
     began: Instant,
@@ -178,7 +178,7 @@ impl Histories {
         self.began.elapsed().as_nanos() as u64
     }
 
-    /// One operation of `client`, as it sees it.
+    /// Runs and records one operation of `client`. Returns whether it got a reply.
     fn operate(&self, client: &mut Client, register: &str, writes: bool) -> bool {
         let called = self.now();
         let (did, answered) = if writes {
@@ -206,7 +206,8 @@ impl Histories {
         answered
     }
 
-    /// Reads the registers of `round` through either cell. Then each one's history must have an order that explains it.
+    /// Reads the registers of `round` through both cells, and asserts that each register's history is linearizable. Returns the number of
+    /// operations.
     fn assert_linearizable(&self, round: u64) -> usize {
         let mut count = 0;
         for register in (0..REGISTERS).map(|register| format!("r{round}:{register}")) {
@@ -227,7 +228,7 @@ impl Histories {
     }
 }
 
-/// Has clients read and write the registers of a round until it is dropped.
+/// Clients that read and write the registers of a round until `end` is called.
 struct Clients {
     stop: Arc<AtomicBool>,
     threads: Vec<std::thread::JoinHandle<()>>,
@@ -262,7 +263,7 @@ impl Clients {
     }
 }
 
-/// What a server's data come to.
+/// Returns a server's `DEBUG DIGEST`.
 async fn digest(address: &str) -> String {
     let client = redis::Client::open(format!("redis://{address}/")).unwrap();
     let mut conn = client.get_multiplexed_async_connection().await.unwrap();
@@ -273,7 +274,7 @@ async fn digest(address: &str) -> String {
         .unwrap()
 }
 
-/// Both cells' servers hold what a server does that was rebuilt from the journal alone.
+/// Waits until both cells' servers equal a server that was rebuilt from the journal alone.
 async fn assert_equal_to_the_journal() {
     eventually("servers that equal the journal", SOON, || async {
         let fresh = Server::start_debuggable(redoubt_tests::REDIS_SERVER.as_ref(), &[]).await;

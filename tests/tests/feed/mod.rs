@@ -1,4 +1,4 @@
-//! A target of client mode, what is written meanwhile, and how the two are compared.
+//! Helpers for client mode: a target, a random write load, and the comparison with the master.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -11,22 +11,22 @@ use redoubt_tests::{DevCluster, Dice, Program, Server, connect, differences, eve
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// One run over what a test has left at most.
+/// The longest time for one run of the replay over a test's data.
 const RUN: Duration = Duration::from_secs(60);
-/// The position's key by default.
+/// The default key for the position.
 pub(crate) const KEY: &str = "redoubt:position";
 
 /// A plain server that a cluster's journal is applied to.
 pub(crate) struct Feed {
     pub(crate) server: Server,
-    /// How replay reaches the server.
+    /// The URL by which the replay reaches the server.
     url: String,
     endpoints: String,
     log: PathBuf,
 }
 
 impl Feed {
-    /// Of `cluster`, into an empty `server`.
+    /// Creates a feed from `cluster` into an empty `server`.
     pub(crate) fn new(cluster: &DevCluster, server: Server) -> Feed {
         let log = cluster.dir.with_extension(format!("feed-{}.log", server.port));
         Feed {
@@ -37,26 +37,26 @@ impl Feed {
         }
     }
 
-    /// The same, reached by another URL.
+    /// Changes the URL by which the replay reaches the server.
     pub(crate) fn by(&mut self, url: &str) -> &Feed {
         url.clone_into(&mut self.url);
         self
     }
 
-    /// Starts to follow, with further arguments.
+    /// Starts a replay into the server, with extra arguments.
     pub(crate) fn start(&self, args: &[&str]) -> Program {
         let own = ["--into", &self.url, "--endpoints", &self.endpoints];
         Program::start("redoubt-replay", &[&own, args].concat(), &self.log)
     }
 
-    /// Runs it to its end; returns whether it was content, and what it and those before it said.
+    /// Runs a replay until it exits. Returns whether it succeeded, and the log of all runs so far.
     pub(crate) async fn run(&self, args: &[&str]) -> (bool, String) {
         let status = self.start(args).ends(RUN).await;
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         (status.success(), log)
     }
 
-    /// Applies all that is committed, lets the server go, and compares it with the master, times to live included.
+    /// Applies all committed effects, detaches the server, and compares it with the master, including expiry times.
     pub(crate) async fn assert_equal_at_the_end(&self, cluster: &DevCluster) {
         for args in [["--until-tail"], ["--let-go"]] {
             let (content, log) = self.run(&args).await;
@@ -74,9 +74,8 @@ impl Feed {
     }
 }
 
-/// Commands of every kind on few keys: what one leaves, others find. `#` is a key, `%` one of four databases, `~` a number.
-/// What is written to `log` and `total` is never taken back, but with whole databases: a group that is applied twice or not at
-/// all shows there to the end.
+/// Commands of every kind on a few keys, so that they affect each other. `#` is a key number, `%` one of four databases, and `~` a number.
+/// Only a flush undoes writes to `log` and `total`. So those keys reveal a transaction that was applied twice or not at all.
 const COMMANDS: [&str; 55] = [
     "RPUSH log ~",
     "RPUSH log ~",
@@ -135,7 +134,7 @@ const COMMANDS: [&str; 55] = [
     "PEXPIRE h# 90",
 ];
 
-/// Likewise, of servers whose hash fields expire.
+/// More such commands, for servers whose hash fields can expire.
 const FIELD_COMMANDS: [&str; 9] = [
     "HPEXPIRE h# 30 FIELDS 1 g",
     "HPEXPIRE h# 50 FIELDS 2 n f~",
@@ -151,11 +150,12 @@ const FIELD_COMMANDS: [&str; 9] = [
 const SCRIPT: &str = "local t = redis.call('TIME') redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], t[2], 'PX', 50) \
     redis.call('PUBLISH', 'c', 'm') redis.call('LPUSH', KEYS[3], redis.call('SPOP', KEYS[4]) or 'none') return 1";
 
-/// Never without an entry to read: then a master makes a consumer that it tells no replica of (tried on 7.0.15 and 8.2.3).
+/// Adds an entry before it reads. Without an entry to read, a master creates a consumer but does not replicate it (tested on 7.0.15 and
+/// 8.2.3).
 const READ_GROUP: &str = "redis.call('XADD', KEYS[1], '*', 'f', '1') \
     return redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', KEYS[1], '>')";
 
-/// One random command; some are refused by the server, as those of clients are.
+/// Returns a random command. The server refuses some of them, as it does for real clients.
 fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
     let key = |kind: &str, dice: &mut Dice| format!("{kind}{}", dice.roll(4));
     match dice.roll(1000) {
@@ -194,7 +194,7 @@ fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
             let mut words = shape.split(' ').map(|word| {
                 let filled = word.replace('#', &dice.roll(4).to_string());
                 let filled = filled.replace('%', &dice.roll(4).to_string());
-                // MAXLEN's own ~ stands alone.
+                // A lone ~ in XADD belongs to MAXLEN.
                 if filled == "~" && shape.starts_with("XADD") {
                     filled
                 } else {
@@ -210,8 +210,8 @@ fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
     }
 }
 
-/// Sends random commands until `stop` is set, some of them in transactions, and with `fields` such as have fields expire; returns how
-/// many.
+/// Sends random commands until `stop` is set, some of them in transactions. `fields` adds commands that make hash fields expire. Returns
+/// the number of commands.
 pub(crate) async fn write(
     mut conn: MultiplexedConnection,
     seed: u64,
@@ -229,13 +229,13 @@ pub(crate) async fn write(
             pipe.add_command(command(&mut dice, fields));
             sent += 1;
         }
-        // Many commands find a key of another type; in a transaction too.
+        // Many commands hit a key of the wrong type, also in transactions.
         let _ = pipe.query_async::<redis::Value>(&mut conn).await;
     }
     sent
 }
 
-/// Has the master notice what is over, and say so in its stream.
+/// Makes the master notice expired keys and fields, so that it writes their deletion to its stream.
 pub(crate) async fn let_short_times_end(conn: &mut MultiplexedConnection) {
     tokio::time::sleep(Duration::from_millis(300)).await;
     for db in 0..4 {
@@ -249,7 +249,7 @@ pub(crate) async fn let_short_times_end(conn: &mut MultiplexedConnection) {
     redis::cmd("SELECT").arg(0).exec_async(conn).await.unwrap();
 }
 
-/// Waits until the server has dropped what is over of a hash: it counts such fields, and does not show them.
+/// Waits until the server has removed a hash's expired fields. Until then, HLEN counts them but HKEYS hides them.
 async fn fields_end(conn: &mut MultiplexedConnection, key: &[u8]) {
     let kind: String = redis::cmd("TYPE").arg(key).query_async(conn).await.unwrap();
     if kind != "hash" {
@@ -274,7 +274,7 @@ async fn fields_end(conn: &mut MultiplexedConnection, key: &[u8]) {
     .await;
 }
 
-/// By database and hash: its fields, and when they end.
+/// Returns the fields of each hash with their expiry times, by database and key.
 pub(crate) async fn field_times(conn: &mut MultiplexedConnection) -> Vec<(i64, String, Vec<(Vec<u8>, i64)>)> {
     let mut found = Vec::new();
     for db in 0..4 {

@@ -3,45 +3,45 @@
 use super::wire::put;
 use bytes::BytesMut;
 
-/// An effect: one of these commands, with this token in its arguments. Versions differ in what they call some effects.
+/// An effect, identified by a command name and a token in its arguments. Some effects have different names in different versions.
 #[derive(Clone, Debug)]
 pub struct Effect {
-    /// Names that it may have.
+    /// The possible command names.
     pub names: &'static [&'static str],
-    /// What it holds, and no other effect of one of the names.
+    /// A token that appears in this effect, and in no other effect with one of these names.
     pub token: String,
 }
 
-/// Which of a command's answers tell of its effect.
+/// The kind of reply that reveals a command's effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Any that is no error.
+    /// Any reply except an error.
     Done,
-    /// An error: of a script that fails after its write.
+    /// An error from a script that fails after its write.
     Error,
-    /// Nothing found: a key has expired.
+    /// A null reply, because the key has expired.
     Nil,
 }
 
-/// One command, and what its answer tells.
+/// A command and the effect that its reply reveals.
 #[derive(Debug)]
 pub struct Expected {
     /// The effect, if there is one.
     pub effect: Option<(When, Effect)>,
-    /// For messages.
+    /// The command's text, for failure messages.
     pub command: String,
 }
 
-/// Commands on their way.
+/// A pipeline of commands.
 #[derive(Default)]
 pub struct Batch {
-    /// As they are sent.
+    /// The encoded commands.
     pub bytes: BytesMut,
-    /// One per answer.
+    /// One expectation per reply.
     pub answers: Vec<Expected>,
 }
 
-/// What deletes a key that has expired, or that somebody took the last element of.
+/// The effects that delete a key after it has expired or lost its last element.
 pub const GONE: &[&str] = &["DEL", "UNLINK"];
 
 const KINDS: u64 = 16;
@@ -49,7 +49,7 @@ const TWO_WRITES: &str = "redis.call('SET', KEYS[1], 1) redis.call('RPUSH', KEYS
 const FAILS_HALFWAY: &str = "redis.call('SET', KEYS[1], 1) return redis.error_reply('HALFWAY')";
 
 impl Batch {
-    /// A command whose answer tells of nothing.
+    /// Adds a command whose reply reveals no effect.
     fn plain(&mut self, args: &[&str]) {
         put(args, &mut self.bytes);
         self.answers.push(Expected {
@@ -74,8 +74,8 @@ impl Batch {
         self.with(args, When::Done, names, token);
     }
 
-    /// Adds the commands of the `n`th kind, with `token` in whatever they write. `old` is a token of long ago, by which a key
-    /// with a time to live was written, if it was.
+    /// Adds the commands of the `n`th kind, with `token` in everything that they write. `old` is the token of an expiring key that was
+    /// written much earlier, if there is one.
     pub fn add(&mut self, n: u64, token: &str, old: Option<&str>) {
         let key = |kind: &str| format!("{kind}:{token}");
         let (a, b) = (key("a"), key("b"));
@@ -101,7 +101,7 @@ impl Batch {
                 }
                 self.does(&["EXEC"], &["HSET"], token);
             }
-            // Somebody waits for it: see `waits`.
+            // A blocked client waits for this element: see `waits`.
             5 => self.does(&["RPUSH", &key("queue"), "v"], &["RPUSH"], token),
             6 => {
                 self.does(&["XADD", a, "*", "f", "v"], &["XADD"], token);
@@ -151,7 +151,7 @@ impl Batch {
         }
     }
 
-    /// A command that waits for what the 5th kind of `token` pushes; its effect.
+    /// Returns a command that blocks until kind 5 pushes for `token`, and its effect.
     pub fn waits(token: &str) -> (BytesMut, Effect) {
         let mut bytes = BytesMut::new();
         put(&["BLPOP", &format!("queue:{token}"), "0"], &mut bytes);
@@ -165,12 +165,12 @@ impl Batch {
         )
     }
 
-    /// Whether the `n`th kind pushes what somebody waits for.
+    /// Whether the `n`th kind pushes an element that a blocked client waits for.
     pub fn is_awaited(n: u64) -> bool {
         n % KINDS == 5
     }
 
-    /// Whether the `n`th kind writes a key that has expired soon after.
+    /// Whether the `n`th kind writes a key that expires almost at once.
     pub fn expires(n: u64) -> bool {
         n % KINDS == 1
     }

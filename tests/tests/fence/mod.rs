@@ -1,9 +1,9 @@
-//! What the whole hold rests on, tried on a stock server without Redoubt: a fence that is asked for after a reply was received
-//! lies at or behind the end of everything that the reply depends on, in the server's own replication stream.
+//! Tests the assumption behind held replies on a stock server without Redoubt. If a barrier is sent after a reply has arrived, its offset
+//! covers every effect that the reply depends on.
 //!
-//! Many clients send commands of many kinds, each with a token of its own, and note each reply when it was received. One task
-//! asks for fences, each for all replies that were noted before it was asked. Another is the server's replica and keeps its
-//! stream, in which the end of each token's group is looked for in the end.
+//! Many clients send commands of many kinds, each with a unique token, and record each reply when it arrives. One task sends barriers, and
+//! each barrier covers the replies recorded before it was sent. Another task acts as a replica and keeps the server's stream. Finally, the
+//! test finds the end of each token's transaction in that stream.
 #![allow(
     unreachable_pub,
     clippy::disallowed_methods,
@@ -31,14 +31,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use wire::{Stream, Wire};
 
-/// Replies that are fenced at least.
+/// The minimum number of replies that get a barrier.
 const REPLIES: usize = 100_000;
-/// Enough for every version to use its threads.
+/// Enough clients to make every version use its I/O threads.
 const CLIENTS: u64 = 64;
-/// Longer than any machine takes.
+/// A timeout that is long enough for any machine.
 const IN_TIME: Duration = Duration::from_secs(120);
 
-/// Effects that some reply has told of: without a fence yet, and with the fence that was asked for after it.
+/// The effects that replies have revealed: those that wait for a barrier, and those with their barrier's offset.
 #[derive(Default)]
 struct Notes {
     told: Mutex<Vec<Effect>>,
@@ -56,10 +56,10 @@ impl Notes {
     }
 }
 
-/// Starts the server `program` with I/O threads, and checks the fences of at least [`REPLIES`] replies.
+/// Starts the server `program` with I/O threads, and checks the barriers of at least [`REPLIES`] replies.
 ///
 /// # Panics
-/// When a fence is too early, or the server did not use its threads.
+/// When a barrier's offset is too low, or the server did not use its threads.
 pub async fn holds(program: &Path) {
     let args = [
         "--io-threads",
@@ -118,10 +118,10 @@ pub async fn holds(program: &Path) {
     );
 }
 
-/// Starts the server `program`, and asks for a fence while a script keeps it busy: there is none until the script ends.
+/// Starts the server `program`, and sends a barrier while a script keeps it busy. The server must return no offset until the script ends.
 ///
 /// # Panics
-/// When there is one.
+/// When the busy server returns an offset.
 pub async fn not_while_busy(program: &Path) {
     let server = Server::start_program(program, &["--lua-time-limit", "20"]).await;
     let mut scripts = Wire::connect(server.port).await;
@@ -142,12 +142,12 @@ pub async fn not_while_busy(program: &Path) {
     );
 }
 
-/// Asks for one fence after the other as long as there are replies without one.
+/// Sends one barrier after another while replies wait for one.
 async fn fences(port: u16, replid: ReplId, notes: Arc<Notes>) {
     let mut wire = Wire::connect(port).await;
     let (_, mut last) = wire.position().await;
     loop {
-        // What was told before the question, and nothing else, is what its answer covers.
+        // A barrier covers only the effects that were recorded before it was sent.
         let told = std::mem::take(&mut *notes.told.lock().unwrap());
         if told.is_empty() {
             if notes.done.load(Ordering::SeqCst) {
@@ -172,7 +172,7 @@ async fn fences(port: u16, replid: ReplId, notes: Arc<Notes>) {
     }
 }
 
-/// Notes each message when it has come.
+/// Records each published message when it arrives.
 async fn messages(mut wire: Wire, notes: Arc<Notes>) {
     loop {
         let message = wire.answer().await;
@@ -184,7 +184,7 @@ async fn messages(mut wire: Wire, notes: Arc<Notes>) {
     }
 }
 
-/// Sends batch after batch, of a few commands each, until all clients together were told enough.
+/// Sends batches of a few commands until all clients together have recorded enough replies.
 async fn client(port: u16, number: u64, notes: Arc<Notes>) {
     let mut wire = Wire::connect(port).await;
     let waiting = Wire::connect(port).await;
@@ -228,7 +228,7 @@ async fn client(port: u16, number: u64, notes: Arc<Notes>) {
     popping.await.expect("no panic");
 }
 
-/// Waits for what the client pushes, token after token.
+/// Pops the element that the client pushes for each token.
 async fn pops(mut wire: Wire, mut tokens: tokio::sync::mpsc::UnboundedReceiver<String>, notes: Arc<Notes>) {
     while let Some(token) = tokens.recv().await {
         let (bytes, effect) = Batch::waits(&token);
@@ -239,10 +239,10 @@ async fn pops(mut wire: Wire, mut tokens: tokio::sync::mpsc::UnboundedReceiver<S
     }
 }
 
-/// Looks for each effect in the stream; returns how many end exactly at their fence.
+/// Finds each effect in the stream. Returns how many end exactly at their barrier's offset.
 ///
 /// # Panics
-/// When one is not there, or ends behind its fence.
+/// When an effect is missing, or ends after its barrier's offset.
 fn check(stream: &[u8], from: Offset, fenced: &[(Effect, Offset)]) -> usize {
     let (mut ends, mut begin) = (BTreeMap::new(), 0);
     let mut groups = Vec::new();
@@ -275,7 +275,7 @@ fn check(stream: &[u8], from: Offset, fenced: &[(Effect, Offset)]) -> usize {
     tight
 }
 
-/// The token in an argument.
+/// Returns the token in an argument.
 fn token_of(arg: &[u8]) -> Option<&str> {
     let begin = arg.iter().position(|b| *b == b'<')?;
     let length = arg[begin..].iter().position(|b| *b == b'>')?;

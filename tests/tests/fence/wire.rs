@@ -1,4 +1,4 @@
-//! A connection that tells of each answer as it comes, and a server's replication stream as its replica hears it.
+//! A connection that returns each reply as it arrives, and a reader of a server's replication stream.
 
 use bytes::{Buf, BytesMut};
 use redoubt_resp::info::parse_replication;
@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(20);
 pub struct Wire {
     stream: TcpStream,
     input: BytesMut,
-    /// Bytes of the input that the scanner has seen.
+    /// The number of input bytes that the scanner has seen.
     scanned: usize,
     scanner: ReplyScanner,
 }
@@ -39,10 +39,10 @@ impl Wire {
         self.stream.write_all(bytes).await.expect("the server reads");
     }
 
-    /// The next answer.
+    /// Returns the next reply.
     pub async fn answer(&mut self) -> Value {
         loop {
-            // A master that has not begun a full sync yet keeps its replica waiting with newlines.
+            // A master sends newlines to its replica until the full sync begins.
             while self.scanned == 0 && self.input.first() == Some(&b'\n') {
                 self.input.advance(1);
             }
@@ -65,14 +65,14 @@ impl Wire {
         }
     }
 
-    /// One command and its answer, which must be no error.
+    /// Sends one command and returns its reply, which must not be an error.
     pub async fn call(&mut self, args: &[&str]) -> Value {
         let answer = self.ask(args).await;
         assert!(answer.as_error().is_none(), "{args:?}: {answer:?}");
         answer
     }
 
-    /// One command and its answer.
+    /// Sends one command and returns its reply.
     pub async fn ask(&mut self, args: &[&str]) -> Value {
         let mut bytes = BytesMut::new();
         put(args, &mut bytes);
@@ -80,7 +80,7 @@ impl Wire {
         self.answer().await
     }
 
-    /// Its replid and offset.
+    /// Returns the server's replid and offset.
     pub async fn position(&mut self) -> (ReplId, Offset) {
         let text = self.call(&["INFO", "replication"]).await;
         let info = parse_replication(text.as_bytes().expect("text")).expect("INFO");
@@ -88,24 +88,24 @@ impl Wire {
     }
 }
 
-/// Adds a command as it is sent.
+/// Encodes a command and appends it to `to`.
 pub fn put(args: &[&str], to: &mut BytesMut) {
     let args: Vec<&[u8]> = args.iter().map(|a| a.as_bytes()).collect();
     encode_command(&args, to);
 }
 
-/// Bytes of a server's stream, as they come.
+/// The bytes received so far from a server's stream.
 #[derive(Clone)]
 pub struct Stream {
     bytes: Arc<Mutex<Vec<u8>>>,
-    /// The offset before the first of them.
+    /// The offset before the first byte.
     pub from: Offset,
 }
 
 impl Stream {
-    /// Attaches to the server on `port`, whose `control` is a connection to it.
+    /// Attaches as a replica to the server on `port`. `control` is a connection to the same server.
     pub async fn attach(port: u16, control: &mut Wire) -> Stream {
-        // A server counts offsets only once a replica has asked for all of it.
+        // A server counts offsets only after a replica has requested a full sync.
         let mut first = Wire::connect(port).await;
         first.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await;
         let answer = first.call(&["PSYNC", "?", "-1"]).await;
@@ -146,10 +146,10 @@ impl Stream {
         stream
     }
 
-    /// All bytes up to `end`.
+    /// Waits for the bytes up to `end` and returns them.
     ///
     /// # Panics
-    /// When they do not come.
+    /// When they do not arrive.
     pub async fn until(&self, end: Offset) -> Vec<u8> {
         let length = usize::try_from(end.since(self.from).expect("further on")).expect("it fits");
         redoubt_tests::eventually("the end of the stream", SOON, || {

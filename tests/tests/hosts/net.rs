@@ -1,13 +1,13 @@
-//! Hosts of their own: network namespaces on a bridge, which can be cut off, be made deaf to each other, and slow.
+//! Simulates hosts with network namespaces on a bridge. A test can disconnect them, drop packets between them, or slow them down.
 
 use std::process::Command;
 
-/// Says to a test that it runs where it may make namespaces.
+/// The variable that marks a test run inside its private network, where it may create namespaces.
 const GIVEN: &str = "REDOUBT_HOSTS";
-/// Where `ip` is, for programs that are started in a namespace.
+/// The path of `ip`, which starts programs in a namespace.
 pub(super) const IP: &str = "/usr/sbin/ip";
 
-/// Runs a command of one line.
+/// Runs a command line.
 pub(super) fn run(line: &str) -> Result<(), String> {
     let mut words = line.split_whitespace();
     let program = words.next().unwrap_or_default();
@@ -24,7 +24,7 @@ pub(super) fn run(line: &str) -> Result<(), String> {
     }
 }
 
-/// Runs the test called `test` again in a network that nobody else has; `true` in that run.
+/// Runs the test called `test` again in a private network. Returns `true` only inside that second run.
 pub(super) fn is_given(test: &str) -> bool {
     if std::env::var_os(GIVEN).is_some() {
         return true;
@@ -52,7 +52,7 @@ pub(super) struct Host {
     number: u8,
 }
 
-/// The cells' hosts, and the journal's.
+/// The hosts of the cells and of the journal nodes.
 pub(super) const CELLS: [Host; 2] = [host("a", 1), host("b", 2)];
 pub(super) const NODES: [Host; 3] = [host("j1", 11), host("j2", 12), host("j3", 13)];
 
@@ -73,34 +73,34 @@ impl Host {
         run(&format!("{IP} netns exec {} {command}", self.name))
     }
 
-    /// Nothing comes from it or to it any more.
+    /// Disconnects the host in both directions.
     pub(super) fn cut_off(self) {
         run(&format!("{IP} link set v{} down", self.name)).unwrap();
     }
 
-    /// What it sends to `other` is lost; it still hears it.
+    /// Drops this host's packets to `other`. Packets from `other` still arrive.
     pub(super) fn is_not_heard_by(self, other: Host) {
         self.inside(&format!("{IP} route replace blackhole {}/32", other.address()))
             .unwrap();
     }
 
-    /// What it sends takes a while, and some of it is lost.
+    /// Delays this host's outgoing packets and drops some of them.
     pub(super) fn slow_down(self) -> Result<(), String> {
         self.inside("tc qdisc add dev eth0 root netem delay 40ms 20ms loss 2%")
     }
 
-    /// All is as it was.
+    /// Removes all network faults of this host.
     pub(super) fn heal(self) {
         run(&format!("{IP} link set v{} up", self.name)).unwrap();
         for other in all() {
-            // There is one only where it was cut.
+            // The route exists only if this path was cut.
             let _ = self.inside(&format!("{IP} route del blackhole {}/32", other.address()));
         }
         let _ = self.inside("tc qdisc del dev eth0 root");
     }
 }
 
-/// Makes the network. The test itself is a host on it, the clients'.
+/// Creates the network. The test itself acts as the clients' host.
 pub(super) fn build() {
     let bridge = [
         "link set lo up",

@@ -1,4 +1,4 @@
-//! docs/high-availability.md, followed word for word: five hosts, and the one that serves is killed.
+//! Follows docs/high-availability.md word for word on five hosts, and kills the host that serves.
 
 use super::net::{self, CELLS, Host, IP, NODES, all};
 use super::programs::are_well;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// The page's command that begins with `words`, without what is said about it, for hosts that are there.
+/// Returns the page's command that begins with `words`, without its comment and with the test's addresses.
 fn said(words: &str, change: &[(&str, &str)]) -> String {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/high-availability.md");
     let page = std::fs::read_to_string(page).unwrap();
@@ -27,7 +27,7 @@ fn said(words: &str, change: &[(&str, &str)]) -> String {
     line
 }
 
-/// Types a command on a host, which has a /var/lib of its own.
+/// Runs a command on a host, with a private /var/lib.
 fn type_on(host: Host, endpoints: &str, command: &str, log: &Path) -> Program {
     let programs = binary("redoubt");
     let programs = programs.parent().unwrap().display();
@@ -47,7 +47,7 @@ fn type_on(host: Host, endpoints: &str, command: &str, log: &Path) -> Program {
     Program::start(IP, &[&["netns", "exec", host.name], &private[..]].concat(), log)
 }
 
-/// What `redis-cli` answers.
+/// Runs a `redis-cli` command line and returns its output.
 fn redis_cli(line: &str) -> String {
     let mut words = line.split_whitespace();
     let output = Command::new(words.next().unwrap()).args(words).output().unwrap();

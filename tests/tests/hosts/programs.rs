@@ -1,4 +1,4 @@
-//! What runs on the hosts, as a person would start it.
+//! Starts the programs on the hosts, as an administrator would.
 
 use super::net::{CELLS, Host, IP, NODES};
 use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt};
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(60);
-/// Where a cell's server listens, and its replay.
+/// The ports of a cell's server and of its replay.
 pub(super) const SERVER: u16 = 7201;
 const REPLAY: u16 = 7301;
 
@@ -24,7 +24,7 @@ struct Started {
     command: Vec<String>,
 }
 
-/// All programs.
+/// The programs on all hosts.
 pub(super) struct Programs {
     dir: tempfile::TempDir,
     running: BTreeMap<Name, Started>,
@@ -158,7 +158,7 @@ impl Programs {
         self.running[name].program.signal(signal);
     }
 
-    /// Has the programs of a host run for 10 ms out of 50 only.
+    /// Lets the programs of a host run for only 10 ms out of every 50.
     pub(super) fn stutter(&self, host: &str, lasting: Duration) {
         let of_host = self.running.iter().filter(|(name, _)| name.host == host);
         let pids = of_host.filter_map(|(_, started)| Pid::from_raw(started.program.pid() as i32));
@@ -168,7 +168,7 @@ impl Programs {
             while Instant::now() < until {
                 for (signal, pause) in [(Signal::STOP, 40), (Signal::CONT, 10)] {
                     for pid in &pids {
-                        // One may have ended.
+                        // The process may have exited.
                         let _ = rustix::process::kill_process(*pid, signal);
                     }
                     std::thread::sleep(Duration::from_millis(pause));
@@ -177,7 +177,7 @@ impl Programs {
         });
     }
 
-    /// Starts what has ended again.
+    /// Restarts the programs that have exited.
     pub(super) fn revive(&mut self) {
         for (name, started) in &mut self.running {
             if started.program.has_ended() {
@@ -186,7 +186,7 @@ impl Programs {
         }
     }
 
-    /// The end of each program's log, for whoever reads why a test failed.
+    /// Returns the end of each program's log, for a failure message.
     pub(super) fn logs(&self) -> String {
         let end = |(name, started): (&Name, &Started)| {
             let log = started.program.log();
@@ -198,7 +198,7 @@ impl Programs {
     }
 }
 
-/// Waits until every node and both cells are well: one serves, and the other could.
+/// Waits until every node is healthy, one cell serves, and the other cell could take over.
 pub(super) async fn are_well() {
     let endpoints = endpoints();
     eventually("all hosts to be well", SOON, || async {

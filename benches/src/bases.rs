@@ -204,7 +204,7 @@ async fn arrived<'a>(port: u16, end: impl Fn() -> Ahead<'a>) -> Result<(), Strin
     .await
 }
 
-/// Starts a new replica of the port `master`. Returns the replica, the seconds of its full sync and its peak memory.
+/// Starts a new replica of the server at the port `master`. Returns the replica, the seconds of its full sync and its peak memory.
 async fn full_sync<'a>(master: u16, end: impl Fn() -> Ahead<'a>) -> Result<(Server, f64, u64), String> {
     let replica = Server::start(&[]).await;
     let begun = Instant::now();

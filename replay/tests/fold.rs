@@ -1,4 +1,4 @@
-//! Folds: a base that a scratch server makes of the journal, compared with a live replica.
+//! Tests compaction: a scratch server makes a base from the journal, and the replay compares it with a live replica.
 
 use crate::common::bases::chain_of;
 use crate::common::journal::{FakeJournal, FakeNode};
@@ -17,7 +17,7 @@ const DEBUG: [&str; 2] = ["--enable-debug-command", "local"];
 /// By default a replica waits 5 s before it sends its RDB.
 const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 
-/// A journal with one node, a replay that folds, and where its scratch servers live.
+/// A journal with one node, a replay that compacts, and the directory of its scratch servers.
 struct Bench {
     journal: FakeJournal,
     _node: FakeNode,
@@ -57,7 +57,7 @@ impl Bench {
         Redis::start(&args).await
     }
 
-    /// What the turns that were given came to.
+    /// Returns the outcome of each finished compaction.
     fn outcomes(&self) -> Vec<(FoldState, String)> {
         let offers = self.journal.bases.offers();
         let ended = offers
@@ -66,7 +66,7 @@ impl Bench {
         ended.map(|o| (o.state(), o.message)).collect()
     }
 
-    /// Gives a turn and waits for its end; returns what went wrong, if anything did.
+    /// Gives the replay a turn, and waits until the compaction ends. Returns its error, if any.
     async fn fold(&self) -> Result<(), String> {
         let before = self.outcomes().len();
         self.journal.bases.set_turn(true);
@@ -107,7 +107,7 @@ fn is_clear(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().next().is_none()
 }
 
-/// Keys of several kinds in database 3, which stays selected.
+/// Writes keys of several kinds to database 3, which stays selected. Returns the tail.
 fn write_keys(journal: &FakeJournal, from: u32) -> u64 {
     journal.append(&[&["SELECT", "3"]]);
     for i in from..from + 200 {
@@ -157,7 +157,7 @@ async fn h19_a_base_is_what_the_editlogs_come_to_with_the_selected_database() {
         assert_eq!(base.captured.ms(), 1_700_000_000_000);
         journal.trim(at);
     }
-    // A replica that begins from the last one, and goes on in the database that was selected there.
+    // A new replica starts from the last base, and continues in the database that was selected there.
     let second = bench.replica(&[]).await;
     let tail = journal.append(&[&["SET", "after", "1"], &["APPEND", "k7", "tail"]]);
     for redis in [&first, &second] {
@@ -345,7 +345,7 @@ async fn what_a_killed_replay_left_is_removed_by_the_next() {
     };
     let mut replay = start();
     let replica = Redis::start(&["--replicaof", &format!("127.0.0.1 {port}")]).await;
-    // What does not compress takes its time to be uploaded.
+    // Incompressible data makes the upload slow.
     journal.append(&[&["SELECT", "0"]]);
     for i in 0..200_u64 {
         let noise = |n: u64| {

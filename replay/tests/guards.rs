@@ -1,4 +1,4 @@
-//! Who gets the data from a replay's ports, what stalled replicas cost, and when a replica counts as online.
+//! Tests which clients get data from a replay's ports, how much memory stalled replicas take, and when a replica counts as online.
 
 use crate::common::journal::{FakeJournal, FakeNode};
 use crate::common::redis::{Redis, until};
@@ -14,10 +14,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::{Child, Command};
 
-/// Asks for a full sync without a password. Returns the connection and the answer to `PSYNC`.
+/// Asks for a full sync without a password. Returns the connection and the reply to `PSYNC`.
 async fn psync(port: &str) -> (BufReader<TcpStream>, String) {
     let socket = TcpSocket::new_v4().unwrap();
-    // The kernel then takes little of the stream from a replay.
+    // With a small buffer, the kernel accepts little of the stream from the replay.
     socket.set_recv_buffer_size(4096).unwrap();
     let conn = socket.connect(format!("127.0.0.1:{port}").parse().unwrap());
     let mut conn = BufReader::new(conn.await.unwrap());
@@ -61,7 +61,7 @@ async fn program(node: &FakeNode, flags: &[&str]) -> (Child, String) {
     (child, port)
 }
 
-/// The port of the master of the scratch server below `dir`.
+/// Returns the master's port of the scratch server in `dir`.
 async fn scratch_master_port(dir: &Path) -> Option<String> {
     let socket = std::fs::read_dir(dir).ok()?.next()?.ok()?.path().join("socket");
     let mut cli = Command::new("redis-cli");
@@ -130,7 +130,7 @@ async fn a_port_with_a_password_feeds_only_replicas_that_show_it() {
     let early = replica("second").await;
     until("it is refused", async || early.log().contains("set masterauth")).await;
     assert_eq!(early.full_syncs(), 0);
-    // The servers get a new password one by one, so both count.
+    // The servers get a new password one by one, so the replay accepts both.
     std::fs::write(&file, "second\n").unwrap();
     replica("first").await.fed_to(tail).await;
     early.fed_to(tail).await;

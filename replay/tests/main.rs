@@ -1,4 +1,4 @@
-//! One program for all tests of this folder: each further one would be linked anew.
+//! All tests of this folder form one binary, because each further binary would be linked separately.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

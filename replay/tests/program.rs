@@ -1,4 +1,4 @@
-//! The program: flags, signals, exit codes.
+//! Tests the program's flags, signals and exit codes.
 
 use crate::common::journal::FakeJournal;
 use crate::common::redis::Redis;

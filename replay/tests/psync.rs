@@ -1,4 +1,4 @@
-//! Stock redis-servers follow the journal through a replay: one full sync in a replica's life.
+//! Stock redis-servers follow the journal through a replay. A replica needs only one full sync in its life.
 
 use crate::common;
 use crate::common::journal::{FakeJournal, replid};
@@ -7,7 +7,7 @@ use crate::common::{replay, told_full_syncs};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Ten keys' worth of a master's stream: single commands, two databases and a transaction.
+/// Appends a sample of a master's stream: single commands, two databases and a `MULTI`. Returns the tail.
 fn write(journal: &FakeJournal, tag: &str) -> u64 {
     journal.append(&[
         &["SELECT", "0"],
@@ -32,7 +32,7 @@ async fn a_stock_server_is_fed_the_journal() {
     write(&journal, "1");
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
-    // What was there before and what comes later, under the newest replid.
+    // The replica gets both the earlier and the later writes, under the newest replid.
     redis.fed_to(write(&journal, "2")).await;
     holds(&redis, "1").await;
     holds(&redis, "2").await;
@@ -61,12 +61,12 @@ async fn a_cut_link_continues_without_a_full_sync() {
     let mut redis = first.replica().await;
     redis.fed_to(write(&journal, "1")).await;
 
-    // The replica cuts it.
+    // The replica closes the link.
     redis.call(&["CLIENT", "KILL", "TYPE", "MASTER"]).await;
     redis.fed_to(write(&journal, "2")).await;
     assert_eq!((redis.full_syncs(), redis.continues()), (1, 1));
 
-    // The replay goes away and comes back.
+    // The replay stops and starts again.
     let (address, port) = (first.address.clone(), first.port.clone());
     drop(first);
     until("the link is down", async || {
@@ -82,7 +82,7 @@ async fn a_cut_link_continues_without_a_full_sync() {
     })
     .await;
 
-    // The replica is stopped in order and comes back.
+    // The replica shuts down cleanly and starts again.
     redis
         .restart(&["--replicaof", &format!("127.0.0.1 {port}")])
         .await;
@@ -102,14 +102,14 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
     let ended_b = write(&journal, "1");
     redis.fed_to(ended_b).await;
 
-    // An epoch that never writes: the replica must learn of it all the same.
+    // This epoch never writes, but the replica must still learn its replid.
     journal.promote('c');
     let learnt = async |digit| redis.replication("master_replid").await == replid(digit).to_string();
     until("the replica has the replid that wrote nothing", async || {
         learnt('c').await
     })
     .await;
-    // Another promotion, with bytes that come at once behind it.
+    // Another promotion follows, and its writes come at once.
     journal.promote('d');
     let tail = write(&journal, "2");
     until("the replica has the newest replid", async || learnt('d').await).await;
@@ -120,14 +120,14 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
         told_full_syncs(&journal, &redis) == Some(1)
     })
     .await;
-    // The old replid ends exactly where the new one began: what a later promotion of this replica rests on.
+    // The old replid ends exactly where the new one began. A later promotion of this replica depends on that.
     assert_eq!(redis.replication("master_replid2").await, replid('c').to_string());
     assert_eq!(
         redis.replication("second_repl_offset").await,
         (ended_b + 1).to_string()
     );
 
-    // Promoted, it continues its past under the newest replid.
+    // After a promotion, the server's previous replid is the journal's newest, and is valid up to the tail.
     redis.call(&["REPLICAOF", "NO", "ONE"]).await;
     assert_eq!(redis.replication("master_replid2").await, replid('d').to_string());
     assert_eq!(
@@ -147,11 +147,11 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
     let tail = write(&journal, "2");
     redis.fed_to(tail).await;
 
-    // The nodes come back with less than what was served, and without a quorum.
+    // The nodes restart without a quorum, and show less than they have served.
     journal.set_quorum(false);
     journal.show(Some(3));
     redis.call(&["CLIENT", "KILL", "TYPE", "MASTER"]).await;
-    // Longer than the 5 s that a stock server waits for a silent master here.
+    // Wait longer than the 5 s for which a stock server tolerates a silent master at this step.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(redis.replication("master_link_status").await, "down");
     assert_eq!(redis.full_syncs(), 1);
@@ -171,7 +171,7 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
 #[tokio::test]
 async fn h07_a_damaged_record_is_read_from_another_node() {
     let journal = FakeJournal::new('a');
-    // Each holds one record that the other one must be asked for, wherever the tail begins.
+    // Each node has a different damaged record, so the tail must switch nodes wherever it starts.
     let (one, two) = (
         journal.node("journal-1", Some(1)).await,
         journal.node("journal-2", Some(4)).await,
@@ -224,7 +224,7 @@ async fn garbage_on_the_port_is_answered_or_closed_and_harms_nobody() {
     ];
     for bytes in garbage {
         let mut conn = tokio::net::TcpStream::connect(&replay.address).await.unwrap();
-        // It may be closed before all is written.
+        // The replay may close the connection before all bytes are written.
         let _ = conn.write_all(bytes).await;
         let _ = conn.shutdown().await;
         let mut answer = Vec::new();

@@ -1,4 +1,4 @@
-//! An empty server becomes equal to the journal, over a replica link, and is let go.
+//! A rebuild feeds the journal to an empty server over a replication link, and then detaches the server.
 
 use crate::common::journal::{FakeJournal, FakeNode, replid};
 use crate::common::redis::{Redis, until};
@@ -65,7 +65,7 @@ async fn an_empty_server_becomes_equal_to_the_tail() {
     );
     assert_eq!(redis.replication("role").await, "master");
     assert_eq!(redis.replication("master_repl_offset").await, tail.to_string());
-    // It is nobody's replica any more, so what comes later does not reach it.
+    // The server is no longer a replica, so later writes do not reach it.
     journal.append(&[&["SELECT", "0"], &["SET", "later", "1"]]);
     assert_eq!(redis.call(&["EXISTS", "later"]).await, "0");
 }
@@ -95,7 +95,7 @@ async fn an_emptied_replica_is_not_continued_but_rebuilt() {
     let (_journal, node, tail) = filled().await;
     let redis = Redis::start(&[]).await;
     rebuild_into(&node, &address(&redis)).await.unwrap();
-    // It knows the journal's replid up to the tail, and would be answered +CONTINUE.
+    // The server knows the journal's replid up to the tail, so its PSYNC would normally get +CONTINUE.
     redis.call(&["FLUSHALL"]).await;
     let report = rebuild_into(&node, &address(&redis)).await.unwrap();
     assert_eq!((report.at, report.keys), (Offset::new(tail), 3));

@@ -1,4 +1,4 @@
-//! What exactly goes over a link, seen by a replica that counts bytes.
+//! Tests the exact bytes on a replication link, with a replica made of a raw socket.
 
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::until;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A replica of bare sockets.
+/// A replica that is only a socket.
 struct Raw(TcpStream);
 
 impl Raw {
-    /// Connects, shakes hands and sends PSYNC.
+    /// Connects, runs the handshake and sends PSYNC.
     async fn ask(replay: &Running, psync: &str) -> Raw {
         let mut raw = Raw(TcpStream::connect(&replay.address).await.unwrap());
         for (line, answer) in [
@@ -37,7 +37,7 @@ impl Raw {
         String::from_utf8(line).unwrap().trim().to_owned()
     }
 
-    /// Takes the answer of a full sync, and its base.
+    /// Reads the `+FULLRESYNC` reply and the empty base.
     async fn takes_base(&mut self, digit: char) {
         assert_eq!(self.line().await, format!("+FULLRESYNC {} 0", replid(digit)));
         assert_eq!(self.line().await, "$18");
@@ -51,14 +51,14 @@ impl Raw {
         assert!(got == expected, "the stream's bytes differ");
     }
 
-    /// Nothing arrives for `d`.
+    /// Asserts that nothing arrives for `d`.
     async fn silent_for(&mut self, d: Duration) {
         let mut byte = [0];
         let read = tokio::time::timeout(d, self.0.read(&mut byte)).await;
         assert!(read.is_err(), "got {read:?} {byte:?}");
     }
 
-    /// The link is closed, with no byte before that.
+    /// Asserts that the link closes without another byte.
     async fn closed(&mut self) {
         let mut rest = Vec::new();
         let closed = tokio::time::timeout(Duration::from_secs(5), self.0.read_to_end(&mut rest)).await;
@@ -77,7 +77,7 @@ async fn h15_no_byte_is_added_to_a_stream_and_its_link_closes_behind_the_last_on
     let mut raw = Raw::ask(&replay, "? -1").await;
     raw.takes_base('b').await;
     raw.takes(&journal.bytes()).await;
-    // Longer than any keepalive of ours, a master's PING every second included.
+    // Wait longer than any keepalive interval, including a master's PING every second.
     raw.silent_for(Duration::from_millis(3500)).await;
     let (before, middle) = (
         journal.bytes().len(),
@@ -88,7 +88,7 @@ async fn h15_no_byte_is_added_to_a_stream_and_its_link_closes_behind_the_last_on
     raw.takes(&journal.bytes()[before..middle]).await;
     raw.closed().await;
 
-    // Back at the end of its replid, it goes on under the newest one.
+    // The replica reconnects at the end of its replid, and continues under the newest one.
     let mut raw = Raw::ask(&replay, &format!("{} {}", replid('b'), middle + 1)).await;
     assert_eq!(raw.line().await, format!("+CONTINUE {}", replid('c')));
     raw.takes(&journal.bytes()[middle..]).await;
@@ -119,7 +119,7 @@ async fn a_replica_that_holds_what_the_history_does_not_takes_a_full_sync() {
     journal.promote('c');
     let tail = journal.append(&[&["SET", "k", "w"]]);
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    // Past the end of a replid, beyond the tail, under a replid nobody knows.
+    // These requests are past the end of a replid, beyond the tail, and under an unknown replid.
     for (digit, next) in [('b', end_of_b + 2), ('c', tail + 2), ('e', 1)] {
         let mut raw = Raw::ask(&replay, &format!("{} {next}", replid(digit))).await;
         raw.takes_base('c').await;
@@ -141,14 +141,14 @@ async fn a_replica_that_does_not_read_is_not_read_ahead_for() {
     let mut raw = Raw::ask(&replay, "? -1").await;
     raw.takes_base('b').await;
     let mut sent = 0;
-    // Until nothing moves any more.
+    // Wait until the node sends no more entries.
     loop {
         tokio::time::sleep(Duration::from_millis(700)).await;
         if std::mem::replace(&mut sent, node.entries_sent()) == node.entries_sent() {
             break;
         }
     }
-    // Two sockets' buffers, two windows and one tail's prefetch, of 64 MB.
+    // Of the 64 MB, only two sockets' buffers, two windows and one tail's prefetch may be read.
     assert!(
         sent < 700,
         "{sent} entries of 64 KB were read for a replica that takes none"
@@ -198,7 +198,7 @@ async fn idle_connections_are_bounded_in_number_and_time() {
         "one more is too many"
     );
     assert!(!closed_within(&mut idle[0], Duration::from_millis(300)).await);
-    // Those that ask for nothing make room again.
+    // Idle connections time out, which frees their places.
     assert!(
         closed_within(&mut idle[255], Duration::from_secs(12)).await,
         "the handshake has a deadline"

@@ -1,4 +1,4 @@
-//! What the state machines take for granted, asked of a real redis-server on loopback.
+//! Checks the assumptions of the state machines against a real redis-server on loopback.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -23,7 +23,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(20);
 const NAP: Duration = Duration::from_millis(20);
 
-/// A redis-server that ends with its owner.
+/// A redis-server that is killed on drop.
 struct Server {
     child: Child,
     port: u16,
@@ -39,7 +39,7 @@ impl Drop for Server {
 
 impl Server {
     fn start(args: &[&str]) -> Server {
-        // Another process may take the port between the two: then the server exits, and another is tried.
+        // Another process may take the port before the server binds it. The server then exits, and the loop tries another port.
         for _ in 0..10 {
             let port = redoubt_env::ports::free_port();
             let dir = tempfile::tempdir().unwrap();
@@ -96,7 +96,7 @@ impl Server {
     }
 }
 
-/// Reads what there is, at least one byte.
+/// Reads the available bytes, at least one.
 fn more(stream: &mut TcpStream, input: &mut BytesMut) {
     let mut buffer = [0; 4096];
     let n = stream.read(&mut buffer).unwrap();
@@ -108,7 +108,7 @@ fn more(stream: &mut TcpStream, input: &mut BytesMut) {
     input.extend_from_slice(&buffer[..n]);
 }
 
-/// Accepts a replica and hears its handshake.
+/// Accepts a replica and runs the master's side of the handshake.
 fn accept(listener: &TcpListener) -> (TcpStream, PsyncRequest) {
     let (mut stream, _) = listener.accept().unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -124,7 +124,7 @@ fn accept(listener: &TcpListener) -> (TcpStream, PsyncRequest) {
     }
 }
 
-/// Reads acknowledgements until one says `offset`.
+/// Reads acknowledgements until one has `offset`.
 fn await_ack(stream: &mut TcpStream, offset: Offset) {
     let (mut acks, mut input, mut last) = (ReplicaAcks::new(), BytesMut::new(), None);
     while last != Some(offset) {
@@ -134,7 +134,7 @@ fn await_ack(stream: &mut TcpStream, offset: Offset) {
     }
 }
 
-/// Asks a server for its stream, and returns how that ends.
+/// Sends a PSYNC to a server, and returns the handshake's outcome.
 fn ask_for_stream(server: &Server, replid: ReplId, held: Offset) -> HandshakeOutcome {
     let mut stream = server.connect();
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
@@ -161,7 +161,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
     let server = Server::start(&["--replicaof", "127.0.0.1", &master_port]);
     let replid = ReplId::from_random([0x5a; 20]);
 
-    // Nothing held: the empty RDB at offset 0, in `$len` framing, so the stream may follow at once.
+    // The replica is empty. Send the empty RDB at offset 0, in `$len` framing, so the stream may follow at once.
     let (mut link, request) = accept(&listener);
     assert_eq!(
         (request.ask, request.eof, request.psync2),
@@ -193,7 +193,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
         (true, false, Some(held))
     );
 
-    // A cut: it asks for the byte behind what it holds.
+    // After a broken link, the replica asks for the first byte that it lacks.
     drop(link);
     let (mut link, request) = accept(&listener);
     assert_eq!(request.ask, PsyncAsk::Partial { replid, held });
@@ -206,7 +206,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
     let held = held.advance(second.len() as u64);
     await_ack(&mut link, held);
 
-    // Promoted: another replid, and the old one stays valid up to exactly here.
+    // After a promotion the server has a new replid, and the old one stays valid up to exactly this offset.
     assert_eq!(server.ask(&["REPLICAOF", "NO", "ONE"]).as_str(), Some("OK"));
     let info = server.replication();
     assert_eq!((info.role, info.offset), (Role::Master, held));
@@ -266,7 +266,7 @@ fn a_refused_command_takes_the_place_of_an_unknown_one_in_order_and_aborts_its_t
     assert_eq!(std::str::from_utf8(&out).unwrap(), want);
 }
 
-/// What our scanner says of `bytes`: commands seen, and the error.
+/// Returns the number of commands that the scanner finds in `bytes`, and its error.
 fn scanned(bytes: &[u8]) -> (usize, Option<String>) {
     let (mut scanner, mut input, mut commands) = (RequestScanner::new(), BytesMut::from(bytes), 0);
     loop {
@@ -306,7 +306,7 @@ fn the_scanner_sees_the_commands_and_the_errors_that_the_server_sees() {
         let mut stream = server.connect();
         stream.write_all(&bytes).unwrap();
         if error.is_none() {
-            // A command behind tells when the server has read all.
+            // The reply to a final command shows that the server has read everything.
             stream.write_all(b"ECHO the-end\r\n").unwrap();
         }
         let (mut input, mut answers, mut server_error) = (BytesMut::new(), 0, None);

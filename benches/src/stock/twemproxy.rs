@@ -17,7 +17,7 @@ pub(crate) struct Twemproxy {
 }
 
 impl Twemproxy {
-    /// Starts twemproxy in front of the port `server`.
+    /// Starts twemproxy in front of the server at the port `server`.
     pub(crate) async fn start(server: u16) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = dir.path().join("nutcracker.yml");

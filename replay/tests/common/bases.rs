@@ -1,4 +1,4 @@
-//! The fake journal's bases: all nodes' are the same, in memory.
+//! The fake journal's bases. All nodes share them, in memory.
 
 use super::journal::{Events, FakeJournal};
 use redoubt_proto::v1;
@@ -10,14 +10,14 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-/// What goes wrong with what a node gives of a base.
+/// A fault in the download of a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A byte of the last chunk is another, and the chunk's CRC is of that.
+    /// One byte of the last chunk is changed, and the chunk's CRC matches the changed bytes.
     Corrupt,
-    /// It is not there any more, from the second chunk on.
+    /// The base disappears after the first chunk.
     Gone,
-    /// Nothing comes behind the first chunk.
+    /// The download stalls after the first chunk.
     Stuck,
 }
 
@@ -25,7 +25,7 @@ pub enum Fault {
 struct State {
     current: Option<Base>,
     rdbs: BTreeMap<BaseName, Vec<u8>>,
-    /// Which nodes were given which.
+    /// The nodes that received each base.
     put: BTreeMap<BaseName, BTreeSet<String>>,
     commits: Vec<(Base, Option<BaseName>)>,
     offers: Vec<v1::OfferFoldRequest>,
@@ -34,7 +34,7 @@ struct State {
     given: u64,
 }
 
-/// See the module's head.
+/// The stored bases, and a record of the calls about them.
 #[derive(Clone, Default)]
 pub struct Bases(Arc<Mutex<State>>);
 
@@ -53,56 +53,56 @@ impl Bases {
         self.0.lock().unwrap()
     }
 
-    /// The journal's base.
+    /// Returns the journal's current base.
     pub fn current(&self) -> Option<Base> {
         self.state().current.clone()
     }
 
-    /// Makes `base` the journal's.
+    /// Makes `base` the journal's current base.
     pub fn set(&self, base: Base, rdb: Vec<u8>) {
         let mut s = self.state();
         s.rdbs.insert(base.name, rdb);
         s.current = Some(base);
     }
 
-    /// All commits, and what each base was made from.
+    /// Returns every committed base, with its predecessor.
     pub fn commits(&self) -> Vec<(Base, Option<BaseName>)> {
         self.state().commits.clone()
     }
 
-    /// How many nodes were given it.
+    /// Returns the number of nodes that received the base.
     pub fn nodes_with(&self, name: BaseName) -> usize {
         self.state().put.get(&name).map_or(0, BTreeSet::len)
     }
 
-    /// The RDB of a base.
+    /// Returns the RDB of a base.
     pub fn rdb(&self, name: BaseName) -> Vec<u8> {
         self.state().rdbs[&name].clone()
     }
 
-    /// From now on.
+    /// Sets the fault for all further chunks.
     pub fn set_fault(&self, fault: Option<Fault>) {
         self.state().fault = fault;
     }
 
-    /// How often a base was begun to be read.
+    /// Returns the number of downloads that have begun.
     pub fn given(&self) -> u64 {
         self.state().given
     }
 
-    /// Whether it is the replay's turn, whoever asks.
+    /// Sets whether a replay that offers to compact gets the turn.
     pub fn set_turn(&self, yours: bool) {
         self.state().yours = yours;
     }
 
-    /// What replays said.
+    /// Returns the replays' offers to compact.
     pub fn offers(&self) -> Vec<v1::OfferFoldRequest> {
         self.state().offers.clone()
     }
 
     pub fn offer(&self, request: v1::OfferFoldRequest) -> Result<Response<v1::OfferFoldResponse>> {
         let mut s = self.state();
-        // One turn, one fold.
+        // A turn lasts for one compaction.
         if matches!(request.state(), v1::FoldState::Done | v1::FoldState::Failed) {
             s.yours = false;
         }
@@ -219,7 +219,7 @@ impl Bases {
     }
 }
 
-/// The base that a server's RDB is at the journal's tail: as a fold would make it, if `rdb` is what the journal says.
+/// Returns the manifest for `rdb` at the journal's tail, as a compaction would make it. `rdb` must hold the journal's data.
 pub fn base_at_tail(journal: &FakeJournal, rdb: &[u8]) -> Base {
     let (replid, at, chain, groups, db) = journal.place();
     Base {
@@ -240,7 +240,7 @@ pub fn base_at_tail(journal: &FakeJournal, rdb: &[u8]) -> Base {
     }
 }
 
-/// The chain of an empty stream, for tests that count it again.
+/// Returns the chain of the stream `bytes`, for tests that compute it independently.
 pub fn chain_of(bytes: &[u8]) -> Chain {
     Chain::EMPTY.extend(bytes)
 }

@@ -1,5 +1,5 @@
-//! A fake journal: Describe, Tail and ReportReplicas over a byte stream that the test writes, and bases beside it. Several nodes
-//! serve the same stream; each can be told to damage what it serves.
+//! A fake journal. It serves Describe, Tail and ReportReplicas for a stream that the test writes, and it stores bases. Several nodes serve
+//! the same stream, and each can corrupt one entry.
 
 use super::bases::Bases;
 use redoubt_proto::v1::journal_server::{Journal, JournalServer};
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 const CLUSTER: &str = "00112233445566778899aabbccddeeff";
 
-/// A replid made of one digit, for tests that people read.
+/// Returns a replid that repeats one digit, which keeps tests readable.
 pub fn replid(digit: char) -> ReplId {
     digit.to_string().repeat(40).parse().unwrap()
 }
@@ -25,7 +25,7 @@ pub fn replid(digit: char) -> ReplId {
 #[derive(Clone, Debug)]
 struct Entry {
     start: u64,
-    /// Chain of the stream before it.
+    /// The chain of the stream before this entry.
     chain: Chain,
     end: u64,
     replid: ReplId,
@@ -38,16 +38,16 @@ struct Entry {
 struct State {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
-    /// Chain of the whole stream.
+    /// The chain of the whole stream.
     chain: Chain,
     lineage: Lineage,
     groups: u64,
     scanner: StreamScanner,
     confirmed: bool,
-    /// Nodes show a state as old as this, as after a restart without a quorum.
+    /// The number of entries that the nodes show, if they lag as after a restart without a quorum.
     shown: Option<usize>,
     reports: Vec<v1::ReplicaReport>,
-    /// Replicas that were said to differ, each time.
+    /// The differing replicas of each report.
     differing: Vec<Vec<String>>,
     upstreams: Vec<v1::Upstream>,
     beginning: u64,
@@ -87,7 +87,7 @@ pub struct FakeJournal {
 }
 
 impl FakeJournal {
-    /// An empty journal whose first replid is made of `digit`.
+    /// Creates an empty journal whose first replid repeats `digit`.
     pub fn new(digit: char) -> Self {
         let state = State {
             bytes: Vec::new(),
@@ -147,7 +147,7 @@ impl FakeJournal {
         })
     }
 
-    /// A promotion at the tail: a new replid, made of `digit`.
+    /// Records a promotion at the tail. The new replid repeats `digit`.
     pub fn promote(&self, digit: char) {
         self.change(|s| {
             let tail = Offset::new(s.bytes.len() as u64);
@@ -165,27 +165,27 @@ impl FakeJournal {
         });
     }
 
-    /// Whether a quorum answers.
+    /// Sets whether a quorum answers.
     pub fn set_quorum(&self, confirmed: bool) {
         self.change(|s| s.confirmed = confirmed);
     }
 
-    /// Makes the nodes know `entries` entries only, as restarted ones may; `None`: all.
+    /// Makes the nodes show only `entries` entries, as restarted nodes may. `None` shows all.
     pub fn show(&self, entries: Option<usize>) {
         self.change(|s| s.shown = entries);
     }
 
-    /// Nodes give nothing before `at` any more.
+    /// Makes the nodes refuse offsets before `at`.
     pub fn trim(&self, at: u64) {
         self.change(|s| s.beginning = at);
     }
 
-    /// The newest session's server is this.
+    /// Sets the server description of the newest session.
     pub fn set_server(&self, server: &str) {
         self.change(|s| s.server = Some(server.to_owned()));
     }
 
-    /// The only cell reports that its server at `address` is the master.
+    /// Makes the only cell report that its server at `address` is the master.
     pub fn set_master(&self, address: String) {
         let master = v1::Upstream {
             address,
@@ -196,12 +196,12 @@ impl FakeJournal {
         self.change(|s| s.upstreams = vec![master]);
     }
 
-    /// The whole stream.
+    /// Returns the whole stream.
     pub fn bytes(&self) -> Vec<u8> {
         self.state.lock().unwrap().bytes.clone()
     }
 
-    /// The tail: last replid, offset, chain, groups and database.
+    /// Returns the tail's replid, offset, chain, transaction count and database.
     pub fn place(&self) -> (ReplId, u64, Chain, u64, u32) {
         let s = self.state.lock().unwrap();
         let db = s.scanner.db().get();
@@ -214,12 +214,12 @@ impl FakeJournal {
         )
     }
 
-    /// Replicas that replays said to differ, each time.
+    /// Returns the differing replicas of each report.
     pub fn differing(&self) -> Vec<Vec<String>> {
         self.state.lock().unwrap().differing.clone()
     }
 
-    /// The latest report of replicas.
+    /// Returns the latest report of replicas.
     pub fn reports(&self) -> Vec<v1::ReplicaReport> {
         self.state.lock().unwrap().reports.clone()
     }
@@ -250,14 +250,14 @@ impl FakeJournal {
     }
 }
 
-/// What a node sent.
+/// The counts of the entries that a node has sent.
 #[derive(Default)]
 struct Sent {
     entries: u64,
     damaged: u64,
 }
 
-/// A running node; dropping it ends it.
+/// A running node, which stops on drop.
 pub struct FakeNode {
     pub endpoint: String,
     sent: Arc<Mutex<Sent>>,
@@ -265,12 +265,12 @@ pub struct FakeNode {
 }
 
 impl FakeNode {
-    /// How often it sent its damaged entry.
+    /// Returns how often the node has sent its damaged entry.
     pub fn damage_sent(&self) -> u64 {
         self.sent.lock().unwrap().damaged
     }
 
-    /// Entries that it sent.
+    /// Returns the number of entries that the node has sent.
     pub fn entries_sent(&self) -> u64 {
         self.sent.lock().unwrap().entries
     }
@@ -297,7 +297,7 @@ struct Service {
 type Sender = mpsc::Sender<Result<v1::TailResponse, Status>>;
 
 impl Node {
-    /// What a tail sends next from `at` on, knowing `steps` steps; `None` when it has all.
+    /// Returns the next event for a reader at `at` that knows `steps` lineage steps, or `None` if it has everything.
     fn next(&self, at: u64, steps: usize, sent: &Mutex<Sent>) -> Option<Event> {
         let s = self.journal.state.lock().unwrap();
         let number = s.entries.iter().position(|e| e.end > at && e.end <= s.tail());

@@ -1,4 +1,4 @@
-//! What the tests of this folder share.
+//! Helpers for the tests of this folder.
 #![allow(clippy::disallowed_methods, reason = "tests run on the real machine")]
 #![allow(
     clippy::unwrap_used,
@@ -33,7 +33,7 @@ pub async fn replay(listen: &str, nodes: &[&FakeNode]) -> Running {
     folding_replay(listen, nodes, None).await
 }
 
-/// The same, of one that folds.
+/// Like `replay`, with settings for compaction.
 pub async fn folding_replay(listen: &str, nodes: &[&FakeNode], fold: Option<FoldConfig>) -> Running {
     let config = Config {
         listen: listen.to_owned(),
@@ -59,13 +59,13 @@ pub async fn folding_replay(listen: &str, nodes: &[&FakeNode], fold: Option<Fold
 }
 
 impl Running {
-    /// A stock server that is this replay's replica.
+    /// Starts a stock server as this replay's replica.
     pub async fn replica(&self) -> Redis {
         Redis::start(&["--replicaof", &format!("127.0.0.1 {}", self.port)]).await
     }
 }
 
-/// Full syncs that the replay counted for the server's address, as the journal was told.
+/// Returns the number of the server's full syncs, as the replay last reported it to the journal.
 pub fn told_full_syncs(journal: &FakeJournal, redis: &Redis) -> Option<u64> {
     let address = format!("127.0.0.1:{}", redis.port);
     journal

@@ -1,4 +1,4 @@
-//! Stock redis-servers on loopback, each in a temporary directory, ended by pid when dropped.
+//! Runs stock redis-servers on loopback, each in a temporary directory. Dropping a server kills its process.
 
 use redoubt_env::ports::free_port;
 use std::process::Stdio;
@@ -57,7 +57,7 @@ impl Redis {
         self.wait_answers().await;
     }
 
-    /// Its RDB as of now.
+    /// Runs SAVE and returns the RDB file.
     pub async fn rdb(&self) -> Vec<u8> {
         assert_eq!(self.call(&["SAVE"]).await, "OK");
         std::fs::read(self.dir.path().join("dump.rdb")).unwrap()
@@ -76,7 +76,7 @@ impl Redis {
             .to_owned()
     }
 
-    /// One field of `INFO replication`.
+    /// Returns one field of `INFO replication`.
     pub async fn replication(&self, field: &str) -> String {
         let info = self.call(&["INFO", "replication"]).await;
         let found = info
@@ -94,25 +94,25 @@ impl Redis {
         until(&format!("the replica holds {offset} bytes"), there).await;
     }
 
-    /// How often the server's own log says that it took a full sync.
+    /// Counts the full syncs in the server's log.
     pub fn full_syncs(&self) -> usize {
         self.log().matches("Full resync from master").count()
     }
 
-    /// How often the server's own log says that it continued.
+    /// Counts the partial resyncs in the server's log.
     pub fn continues(&self) -> usize {
         self.log()
             .matches("Successful partial resynchronization with master")
             .count()
     }
 
-    /// The server's log.
+    /// Returns the server's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("redis.log")).unwrap_or_default()
     }
 }
 
-/// Waits until `f` says so.
+/// Waits until `f` returns true.
 ///
 /// # Panics
 /// After 20 s.

@@ -1,4 +1,4 @@
-//! The operator's commands work on named journals, and act on no journal but the one that was named.
+//! The administrator's commands work on named journals, and act only on the journal that they name.
 
 use crate::membership::{Nodes, SOON};
 use redoubt_client::{Client, ClientConfig};
@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-/// Runs `redoubt` with these variables.
+/// The environment variables with which a test runs `redoubt`.
 #[derive(Clone)]
 struct Shell(Vec<(&'static str, String)>);
 
@@ -33,7 +33,7 @@ impl Shell {
         redoubt_in(&self.0, &Vec::from_iter(line.split(' '))).await
     }
 
-    /// The command must exit with `code` and print `words`. Returns all that it printed.
+    /// Runs a command that must exit with `code` and print `words`. Returns all its output.
     async fn says(&self, line: &str, code: i32, words: &str) -> String {
         let (exit, out, err) = self.run(line).await;
         let said = out + &err;
@@ -76,7 +76,7 @@ impl Shell {
     }
 }
 
-/// `redoubt dev up --masters 2`.
+/// A cluster under `redoubt dev up --masters 2`.
 struct TwoMasters {
     _supervisor: Program,
     dir: String,
@@ -86,7 +86,7 @@ struct TwoMasters {
 }
 
 impl TwoMasters {
-    /// `DIR` in `flags` stands for the cluster's directory.
+    /// Starts the cluster. `DIR` in `flags` stands for its directory.
     async fn up(flags: &str) -> TwoMasters {
         let (scratch, base) = (tempfile::tempdir().unwrap(), free_base());
         let dir = scratch.path().display().to_string();
@@ -113,7 +113,7 @@ impl TwoMasters {
         .await;
     }
 
-    /// Waits for a sample on the metrics port at this distance from the base.
+    /// Waits until a sample has `value`. `port` is the metrics port's offset from the base port.
     async fn metric_is(&self, port: u16, sample: &str, value: f64) {
         eventually(sample, SOON, || async {
             let found = Scrape::of(&format!("127.0.0.1:{}", self.base + port))
@@ -316,7 +316,7 @@ async fn a_limited_certificate_opens_only_its_journals() {
         assert!(why.contains("forbidden"), "{why}");
     }
 
-    // A cell serves with its limited certificate, and its TLS ports refuse that of another journal.
+    // A cell serves with its limited certificate, and its TLS ports refuse another journal's certificate.
     shell
         .says(&format!("dev stop proxy-2 --dir {dir}"), 0, "proxy-2")
         .await;

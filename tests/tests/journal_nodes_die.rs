@@ -1,4 +1,4 @@
-//! Journal nodes die under load: nobody who waits less than the deadline notices, nothing acknowledged is lost.
+//! Journal nodes die under load. No acknowledged write is lost, and a client is not disconnected unless it waits past the release deadline.
 
 use redoubt_tests::{DevCluster, Options, Raw, Tokens, Watched, assert_catches, config_set, eventually};
 use redoubt_types::limits::{BACKLOG_BYTES, UNCOMMITTED_BYTES_MAX};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const WRITERS: usize = 16;
 /// Longer than an election on a busy machine.
 const SOON: Duration = Duration::from_secs(20);
-/// The release deadline that the proxy has by default.
+/// The proxy's default release deadline.
 const DEADLINE: Duration = Duration::from_secs(15);
 
 fn never_restarts() -> Options {
@@ -79,7 +79,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_d
     tokens.progress(500, SOON).await;
     cluster.kill("journal-1");
     cluster.kill("journal-2");
-    // What was on its way to a majority when they died may still be answered; then nothing is.
+    // Writes that were in flight to a majority may still be acknowledged. No later write may be.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let acked = tokens.acked();
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -97,21 +97,21 @@ async fn without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_d
     cluster.down().await;
 }
 
-/// A client that sends a write as soon as it is connected, and cannot know yet what becomes of it.
+/// Connects and sends a write, without waiting for the reply.
 async fn asking(port: u16, key: &str) -> Raw {
     let mut client = Raw::connect(port).await;
     assert!(client.send(&[b"SET", key.as_bytes(), b"1"]).await);
     client
 }
 
-/// Clients that write large values as fast as they are taken, lose patience and come again.
+/// Starts clients that write large values as fast as possible, and reconnect after `patience`.
 fn impatient_clients(port: u16, clients: usize, patience: Duration) -> Vec<tokio::task::JoinHandle<()>> {
     let client = |n: usize| async move {
         let (key, value) = (format!("flood:{n}"), vec![b'x'; 100 << 10]);
         loop {
             let mut client = Raw::connect(port).await;
             let writing = async { while client.send(&[b"SET", key.as_bytes(), &value]).await {} };
-            // What they are answered is of no interest to them.
+            // These clients ignore their replies.
             let _ = tokio::time::timeout(patience, writing).await;
         }
     };
@@ -176,8 +176,8 @@ async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_it
 
 #[tokio::test]
 async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() {
-    // Nothing is closed for its age: all that was ever sent is there when the quorum returns. The bound on what is
-    // uncommitted, and what the server keeps for capture, are an eighth of the defaults: a slow machine overruns those too.
+    // The long deadline closes no connection, so all sent data is still pending when the quorum returns. The limit on uncommitted bytes and
+    // the server's buffer for capture are an eighth of the defaults, so that even a slow machine can exceed them.
     let args = [
         "--release-deadline-ms=60000".to_owned(),
         format!("--uncommitted-bytes-max={}", UNCOMMITTED_BYTES_MAX / 8),
@@ -194,7 +194,7 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     let kept = (BACKLOG_BYTES / 8).to_string();
     let mut master = redoubt_tests::connect(cluster.port("master-1")).await;
     config_set(&mut master, "repl-backlog-size", &kept).await;
-    // Never less than the backlog, whatever is set.
+    // The effective limit is never below the backlog size, whatever this sets.
     let output = format!("replica {kept} {kept} 60");
     config_set(&mut master, "client-output-buffer-limit", &output).await;
     let full_syncs = cluster.full_syncs();

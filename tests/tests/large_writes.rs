@@ -1,18 +1,18 @@
-//! One client's large value, or its large transaction, stops nobody else: a server cuts off replicas that are more than 256 MB
-//! behind by default, and capture is one.
+//! One client's large value or transaction blocks no other client. By default, a server disconnects a replica that is more than 256 MB
+//! behind, and capture is a replica.
 
 use redoubt_tests::{DevCluster, Options, Raw, Tokens, assert_catches, connect, info_field, wait_equal};
 use std::time::{Duration, Instant};
 
-/// By hand it may be as much as a server takes: 512 for a value, and twice that in a transaction.
+/// The variable that sets the value's size in MB, up to the server's limit of 512. The transaction is twice as large.
 const VALUE_MB: &str = "REDOUBT_LARGE_MB";
 const MB: usize = 1 << 20;
-/// For whatever takes longer the larger it is.
+/// The timeout for steps whose duration grows with the size.
 const LONG: Duration = Duration::from_secs(600);
-/// What the proxy may have in memory, bytes: far less than what passes.
+/// The proxy's memory limit in bytes, which is far less than the data that passes through it.
 const PROXY_MAX: usize = 256 * MB;
 
-/// The most memory that a process has had, bytes.
+/// Returns a process's peak memory in bytes.
 fn most(pid: u32) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|l| l.strip_prefix("VmHWM:")).unwrap();

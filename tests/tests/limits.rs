@@ -1,4 +1,4 @@
-//! Each port refuses what exceeds its limits, says why, and goes on serving others.
+//! Each port refuses clients that exceed its limits, says why, and keeps serving others.
 
 mod node;
 

@@ -1,4 +1,4 @@
-//! One program for all tests of this folder: each further one would be linked anew.
+//! Builds all tests of this folder as one program, because each further program would need its own link step.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -72,7 +72,7 @@ fn every_make_target_exists() {
     assert!(checked > 10, "only {checked} targets were found");
 }
 
-/// Blocks marked `toml declaration` or `toml members` are the operator's files, and no configuration.
+/// Blocks marked `toml declaration` or `toml members` are the operator's files, not configuration.
 #[test]
 fn every_toml_block_passes_the_check_of_every_program() {
     // Required settings, which an excerpt leaves out.

@@ -1,4 +1,4 @@
-//! A node that lost its disk is replaced: one command, while clients are served.
+//! One command replaces a node that lost its disk, while clients are served.
 
 use redoubt_tests::{DevCluster, Options, Tokens, connect, eventually, write_all_types};
 use std::time::Duration;
@@ -36,7 +36,7 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
         }
     })
     .await;
-    // One that follows, then the one that leads.
+    // Replace a follower, and then the leader.
     let leader = cluster.leader().await;
     let follower = cluster
         .of_kind("journal")
@@ -74,7 +74,7 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
             );
         }
     }
-    // The two newcomers are a majority.
+    // The two new nodes form a majority.
     let third = cluster.of_kind("journal").into_iter().map(|c| c.name);
     let third = third
         .into_iter()
@@ -103,7 +103,7 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
     cluster.assert_nothing_lost(&outcome).await;
     let (code, out, err) = cluster.redoubt(&["verify", "--endpoints", &endpoints]).await;
     assert_eq!(code, 0, "{out}{err}");
-    // Stopped in order and started again, they are what they were.
+    // The new members survive a clean restart.
     cluster.down().await;
     cluster.up().await;
     cluster.assert_nothing_lost(&outcome).await;

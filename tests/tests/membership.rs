@@ -1,6 +1,6 @@
-//! Members come, go and move while a writer writes: what was acknowledged is there afterwards, whatever was cut midway.
+//! Members are added, removed and moved while a writer appends. No acknowledged write is lost, even if a change is interrupted.
 //!
-//! Journal nodes only, no server: what is promised here is the nodes' own.
+//! These tests use no server, because the journal nodes alone give this guarantee.
 
 use bytes::BytesMut;
 use redoubt_client::{AppendStart, Client, ClientConfig, MemberStanding};
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-/// Has a node read all that it holds again and again.
+/// The flag that makes a node scrub its data continuously.
 const SCRUBS: [&str; 1] = ["--scrub-every=1"];
 
 pub(crate) fn client_of(endpoints: &[String]) -> Client {
@@ -28,7 +28,7 @@ pub(crate) fn client_of(endpoints: &[String]) -> Client {
     Client::new(Env::real(), config)
 }
 
-/// Journal nodes of the test's own, by name.
+/// The test's journal nodes, by name.
 pub(crate) struct Nodes {
     dir: tempfile::TempDir,
     pub(crate) running: BTreeMap<String, (Program, String)>,
@@ -54,7 +54,7 @@ impl Nodes {
         self.dir.path().join(name)
     }
 
-    /// Starts a node that is of no cluster yet, and returns where it answers.
+    /// Starts a node that belongs to no cluster yet, and returns its address.
     pub(crate) async fn start_new(&mut self, name: &str) -> String {
         let address = free_address();
         self.start(name, &address, &[]);
@@ -83,14 +83,14 @@ impl Nodes {
             .insert(name.to_owned(), (program, address.to_owned()));
     }
 
-    /// `kill -9`; returns where it listened.
+    /// Kills a node and returns its address.
     pub(crate) async fn kill(&mut self, name: &str) -> String {
         let (program, address) = self.running.remove(name).unwrap();
         program.kill().await;
         address
     }
 
-    /// Waits until a line of a node's log has all of these words. Who ends meanwhile is started again, as by whatever supervises it.
+    /// Waits until a line of a node's log contains all `words`. Restarts the node if it exits, as a supervisor would.
     async fn until_it_says(&mut self, name: &str, words: &[&str]) {
         let until = tokio::time::Instant::now() + SOON;
         let says = |log: &str| {
@@ -116,7 +116,7 @@ impl Nodes {
         self.start(name, &address, &[]);
     }
 
-    /// Starts a copy of a node's directory, as the same member that listens elsewhere.
+    /// Starts a node on a copy of a member's directory, at another address.
     fn start_copy(&self, name: &str) -> Program {
         let copy = self.data("copy");
         let copied = std::process::Command::new("cp")
@@ -145,7 +145,7 @@ impl Nodes {
         self.running[name].0.log()
     }
 
-    /// The members as the leader sees them.
+    /// Returns the members as the leader sees them.
     async fn standings(&self) -> Result<Vec<MemberStanding>, String> {
         let asked = client_of(&self.endpoints()).status().await.into_iter();
         let standings = asked.filter_map(|(_, status)| Some(status.ok()?.standings));
@@ -155,7 +155,7 @@ impl Nodes {
             .ok_or("no leader".to_owned())
     }
 
-    /// Waits until the voters are these, where they run, and all have what the leader has.
+    /// Waits until the voters are exactly `names`, at their current addresses, and have caught up with the leader.
     pub(crate) async fn are(&self, names: &[&str]) {
         eventually(&format!("the voters {names:?}"), SOON, || async {
             let standings = self.standings().await?;
@@ -190,7 +190,7 @@ impl Nodes {
         .await
     }
 
-    /// `redoubt member …`, which must succeed.
+    /// Runs `redoubt member …`, which must succeed.
     pub(crate) async fn member(&self, args: &[&str]) -> String {
         let endpoints = self.endpoints().join(",");
         let args = [&["member", args[0], "--endpoints", &endpoints], &args[1..]].concat();
@@ -199,7 +199,7 @@ impl Nodes {
         out
     }
 
-    /// `redoubt member …`, which must be refused; returns why.
+    /// Runs `redoubt member …`, which must be refused. Returns the error message.
     async fn refused(&self, args: &[&str]) -> String {
         let endpoints = self.endpoints().join(",");
         let args = [&["member", args[0], "--endpoints", &endpoints], &args[1..]].concat();
@@ -208,7 +208,7 @@ impl Nodes {
         err
     }
 
-    /// `redoubt member …`, killed after `after`, if it still runs then.
+    /// Starts `redoubt member …`, and kills it if it still runs after `after`.
     async fn cut(&self, args: &[&str], after: Duration) {
         let endpoints = self.endpoints().join(",");
         let args = [&["member", args[0], "--endpoints", &endpoints], &args[1..]].concat();
@@ -218,7 +218,7 @@ impl Nodes {
     }
 }
 
-/// Writes one value after the other, and remembers those that were acknowledged.
+/// A writer that appends values one at a time and records the acknowledged ones.
 pub(crate) struct Writer {
     stop: Arc<AtomicBool>,
     acked: Arc<Mutex<Vec<u64>>>,
@@ -272,20 +272,20 @@ impl Writer {
         .await;
     }
 
-    /// Ends; returns what was acknowledged.
+    /// Stops the writer and returns the acknowledged values.
     pub(crate) async fn stop(self) -> Vec<u64> {
         self.stop.store(true, Ordering::SeqCst);
         self.task.await.unwrap();
         self.acked.lock().unwrap().clone()
     }
 
-    /// As [`Writer::stop`], though nobody answers any more.
+    /// Like [`Writer::stop`], but does not wait for a response, so it works when no node answers.
     pub(crate) fn cut(self) -> Vec<u64> {
         self.task.abort();
         self.acked.lock().unwrap().clone()
     }
 
-    /// Ends, and holds each of `endpoints` to what was acknowledged.
+    /// Stops the writer, and asserts that each of `endpoints` holds all acknowledged values.
     async fn nothing_is_lost(self, endpoints: &[String]) {
         let acked = self.stop().await;
         for endpoint in endpoints {
@@ -294,7 +294,7 @@ impl Writer {
     }
 }
 
-/// All that was acknowledged is there, in order.
+/// Asserts that the node holds all acknowledged values, in order.
 pub(crate) async fn assert_holds(endpoint: &String, acked: &[u64]) {
     let served = served(&client_of(std::slice::from_ref(endpoint))).await;
     let mut at = 0;
@@ -314,12 +314,12 @@ fn text(n: u64) -> String {
 #[tokio::test]
 async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
     let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
-    // The writer knows of the first three only, as a proxy that was started before.
+    // The writer knows only the first three nodes, like a proxy that started earlier.
     let writer = Writer::start(&nodes.endpoints()).await;
     writer.progress().await;
     for new in ["n4", "n5"] {
         let address = nodes.start_new(new).await;
-        // The command, the leader and the new node, each killed in the midst of it.
+        // Kill the command, the leader and the new node during the change.
         for (i, after) in [50, 150, 400, 700].into_iter().enumerate() {
             nodes.cut(&["add", &address], Duration::from_millis(after)).await;
             match i {
@@ -338,7 +338,7 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
         writer.progress().await;
     }
     nodes.are(&["n1", "n2", "n3", "n4", "n5"]).await;
-    // One that nobody told the writer of leads, and it finds it.
+    // The writer must find a leader that is not among its endpoints.
     for _ in 0..2 {
         let leader = nodes.leader().await;
         nodes.cut(&["remove", &leader], Duration::from_millis(300)).await;
@@ -353,7 +353,7 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
         .are(&left.iter().map(String::as_str).collect::<Vec<_>>())
         .await;
 
-    // Without one that runs, the rest would be no majority.
+    // Removing a running node would leave no majority.
     let leader = nodes.leader().await;
     let mut others = left.iter().filter(|name| **name != leader);
     let (dies, stays) = (others.next().unwrap(), others.next().unwrap());
@@ -380,7 +380,7 @@ async fn a_node_that_listens_elsewhere_is_found_there() {
     let first = nodes.endpoints();
     let writer = Writer::start(&first).await;
     writer.progress().await;
-    // One after the other. The writer goes on as long as one of those that it was told of is where it was.
+    // Move the nodes one at a time. The writer continues as long as one of its endpoints is still valid.
     for name in ["n1", "n2"] {
         nodes.kill(name).await;
         nodes.start(name, &free_address(), &[]);
@@ -389,7 +389,7 @@ async fn a_node_that_listens_elsewhere_is_found_there() {
     }
     let endpoints = nodes.endpoints();
     writer.nothing_is_lost(&endpoints).await;
-    // All at once: nobody is where another looks for it, until it is told of one.
+    // Move all nodes at once. They find each other only if `--peers` names one new address.
     for name in ["n1", "n2", "n3"] {
         nodes.kill(name).await;
     }
@@ -399,7 +399,7 @@ async fn a_node_that_listens_elsewhere_is_found_there() {
     nodes.start("n3", &free_address(), &["--peers", &meeting]);
     nodes.are(&["n1", "n2", "n3"]).await;
 
-    // A name that is no member's, and the same node where it is by now.
+    // Try an unknown name, a wrong node's address, and a node's current address.
     let address = nodes.address("n2");
     let why = nodes.refused(&["replace", "nobody", &address]).await;
     assert!(why.contains("no member is called nobody"), "{why}");
@@ -413,7 +413,7 @@ async fn h06_a_copy_of_a_members_directory_is_not_the_member() {
     let nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
     nodes.are(&["n1", "n2", "n3"]).await;
     let twin = nodes.start_copy("n2");
-    // It ends before it could stand for election.
+    // The copy exits before it could stand for election.
     let log = nodes.dir.path().join("copy.log");
     assert!(!twin.ends(Duration::from_secs(15)).await.success());
     let said = std::fs::read_to_string(log).unwrap();
@@ -424,10 +424,10 @@ async fn h06_a_copy_of_a_members_directory_is_not_the_member() {
     nodes.are(&["n1", "n2", "n3"]).await;
 }
 
-/// A paused machine does not answer those who ask whether it still is there.
+/// A paused node does not answer the check whether it still runs.
 #[tokio::test]
 async fn h06_of_a_paused_leader_and_its_copy_one_ends() {
-    // Shorter than an election, and longer.
+    // One pause is shorter than an election, and one is longer.
     for pause in [Duration::from_millis(1300), Duration::from_secs(8)] {
         let nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
         nodes.are(&["n1", "n2", "n3"]).await;
@@ -443,7 +443,7 @@ async fn h06_of_a_paused_leader_and_its_copy_one_ends() {
             assert!(tokio::time::Instant::now() < until, "both run after {pause:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        // The other serves, whichever it is.
+        // The process that remains serves, whichever it is.
         Writer::start(&nodes.endpoints()).await.progress().await;
     }
 }
@@ -461,7 +461,7 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
     let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
     let writer = Writer::start(&nodes.endpoints()).await;
     writer.progress().await;
-    // Nobody is left of those that began.
+    // Replace all original members.
     for (old, new) in [("n1", "m1"), ("n2", "m2"), ("n3", "m3")] {
         let address = nodes.start_new(new).await;
         nodes.member(&["replace", old, &address]).await;
@@ -469,7 +469,7 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
         writer.progress().await;
     }
     nodes.are(&["m1", "m2", "m3"]).await;
-    // The first value that was written rots on one of them.
+    // Corrupt an early value on one of the new members.
     let address = nodes.kill("m1").await;
     let (path, at) = place_of(&nodes.data("m1"), text(3).as_bytes());
     flip(&path, at + 4);
@@ -481,7 +481,7 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
     let endpoints = nodes.endpoints();
     writer.nothing_is_lost(&endpoints).await;
 
-    // Alone, it says why nobody can help.
+    // Without running peers, the node logs why it can't be repaired.
     for name in ["m2", "m3"] {
         nodes.kill(name).await;
     }
@@ -494,7 +494,7 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
         .await;
 }
 
-/// Where `text` stands in an editlog of a node.
+/// Finds `text` in a node's editlogs. Returns the file and the position.
 fn place_of(data: &std::path::Path, text: &[u8]) -> (PathBuf, u64) {
     for entry in std::fs::read_dir(data).unwrap() {
         let path = entry.unwrap().path();
@@ -523,7 +523,7 @@ async fn two_nodes_are_warned_of_and_can_become_three() {
         contains(listed.as_bytes(), address.as_bytes()) && listed.lines().count() == 4,
         "{listed}"
     );
-    // Who is gone is seen by whoever asks one node only.
+    // The status shows a missing member even with a single endpoint.
     nodes.kill("n3").await;
     eventually("a missing member", SOON, || async {
         let endpoint = nodes.address("n1");

@@ -1,4 +1,4 @@
-//! Editlogs are merged while nodes are written to, read from and killed: nobody notices.
+//! Merging editlogs affects no client, even while nodes are written to, read from and killed.
 
 use redoubt_tests::{DevCluster, Options, Tokens, eventually, served};
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 const NODES: [&str; 3] = ["journal-1", "journal-2", "journal-3"];
 const SOON: Duration = Duration::from_secs(60);
 
-/// Names of the files that begin so on the disk of `node`.
+/// Returns the names of the files of `node` that begin with `prefix`.
 fn names(cluster: &DevCluster, node: &str, prefix: &str) -> Vec<String> {
     let entries = std::fs::read_dir(cluster.dir.join(node).join("data")).unwrap();
     let names = entries.map(|e| e.unwrap().file_name().into_string().unwrap());
     names.filter(|n| n.starts_with(prefix)).collect()
 }
 
-/// How many segments lie in merged files on the disk of `node`.
+/// Returns how many editlogs the merged files of `node` contain.
 fn merged_segments(cluster: &DevCluster, node: &str) -> u64 {
     let ranges = names(cluster, node, "contents-").into_iter().filter_map(|name| {
         let (first, last) = name.strip_prefix("contents-")?.split_once('-')?;
@@ -22,7 +22,7 @@ fn merged_segments(cluster: &DevCluster, node: &str) -> u64 {
     ranges.sum()
 }
 
-/// Writes until every node has merged `more` segments than it had.
+/// Writes until every node has merged `more` further editlogs.
 async fn merges(cluster: &DevCluster, more: u64) {
     let before = NODES.map(|node| merged_segments(cluster, node));
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
@@ -52,7 +52,7 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     let args = [
         "--segment-bytes=262144",
         "--reserve-bytes=524288",
-        // So that what is read comes from the files.
+        // With a tiny cache, reads come from the files.
         "--cache-bytes=65536",
         "--merge-every=1",
         "--merge-at-files=4",
@@ -71,7 +71,7 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     tokens.progress(100, SOON).await;
     merges(&cluster, 8).await;
     for node in NODES {
-        // It is in the middle of whatever it does.
+        // The kill interrupts the node at an arbitrary point.
         let old = cluster.kill(node);
         let tail = async { served(&cluster.journal()).await.len() };
         let (read, ()) = tokio::join!(tail, merges(&cluster, 8));

@@ -1,4 +1,4 @@
-//! Metrics follow what happens: writes, a fold, kills.
+//! The metrics reflect writes, compactions and kills.
 
 use redoubt_tests::{DevCluster, Options, Scrape, connect, eventually};
 use std::time::Duration;
@@ -10,7 +10,7 @@ async fn scrape(cluster: &DevCluster, name: &str) -> Scrape {
     Scrape::of(&at).await.unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Waits until what `name` tells satisfies `holds`.
+/// Waits until the metrics of `name` satisfy `holds`.
 async fn until(cluster: &DevCluster, name: &str, what: &str, holds: impl Fn(&Scrape) -> bool) -> Scrape {
     let at = cluster.component(name).metrics.expect("it has metrics");
     eventually(what, SOON, || async {
@@ -88,7 +88,7 @@ async fn metrics_follow_writes_folds_and_kills() {
     })
     .await;
 
-    // A fold.
+    // A compaction.
     let endpoints = cluster.endpoints().join(",");
     let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
     assert_eq!(code, 0, "{out}{err}");
@@ -124,7 +124,7 @@ async fn metrics_follow_writes_folds_and_kills() {
         assert!(based.value("redoubt_journal_bases_bytes") >= bytes);
     }
 
-    // Kills: of the master, which another session follows; and of the leader.
+    // Kill the master, which starts a new session. Then stop the leader.
     let master = cluster.kill("master-1");
     cluster.restarted("master-1", master).await;
     until(&cluster, "proxy-1", "another session", |seen| {

@@ -1,5 +1,4 @@
-//! Proxy and all journal nodes die at once: each acknowledged write is there exactly once, and the master
-//! needed no full sync.
+//! The proxy and all journal nodes die at once. Each acknowledged write survives exactly once, and the master needs no full sync.
 
 use redoubt_tests::{DevCluster, Options, Outcome, Tokens, assert_catches, connect, info_field};
 use std::time::Duration;
@@ -8,10 +7,10 @@ const SOON: Duration = Duration::from_secs(20);
 /// Longer than restarts, an election, the dead proxy's lease and a takeover together.
 const AGAIN: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 3;
-/// The journal first: whoever is acknowledged after that was acknowledged without it.
+/// The journal is killed first, so any later acknowledgement was sent without it.
 const JOURNAL_AND_PROXY: [&str; 4] = ["journal-1", "journal-2", "journal-3", "proxy-1"];
 
-/// Which process the master is, and which history it writes.
+/// Returns the master's run_id and replid.
 async fn history(cluster: &DevCluster) -> (String, String) {
     let mut master = connect(cluster.port("master-1")).await;
     let run_id = info_field(&mut master, "server", "run_id").await;
@@ -21,7 +20,7 @@ async fn history(cluster: &DevCluster) -> (String, String) {
     )
 }
 
-/// Every acknowledged token is there exactly once, from the journal alone over a replica link, and on the master.
+/// Asserts that every acknowledged token exists exactly once, on the master and in a server rebuilt from the journal alone.
 async fn assert_kept(cluster: &DevCluster, outcome: &Outcome) {
     println!(
         "{} acknowledged, longest gap {:?}, {} connections broken",
@@ -46,7 +45,7 @@ async fn proxy_and_all_nodes_killed_at_once_lose_nothing_and_cost_no_full_sync()
         tokens.progress(500, AGAIN).await;
         let acked = tokens.acked();
         println!("round {round}: served again, {acked} acknowledged so far");
-        // A master that is promoted anew writes another history: this one was resumed.
+        // A new promotion would change the replid, so an unchanged replid shows that the master was resumed.
         assert_eq!(history(&cluster).await, before, "the master was not resumed");
     }
     let outcome = tokens.stop().await;

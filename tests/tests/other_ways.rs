@@ -1,5 +1,4 @@
-//! Other ways to the server and from clients: a socket in the file system, and a load balancer that tells whose connection
-//! it passes on.
+//! Tests two other transports: a Unix socket to the server, and the PROXY protocol from a load balancer.
 
 use crate::standby::{Standby, unserved};
 use redoubt_tests::{Options, Raw, Server, eventually, wait_equal};
@@ -40,7 +39,7 @@ async fn a_server_behind_a_socket_in_the_file_system_is_served() {
         .expect("CLIENT INFO");
     let addr = format!("{socket}:0");
     assert!(own.contains(&format!("addr={addr} ")), "{own}");
-    // The address is that of all connections there, the proxy's own among them.
+    // All connections on the socket have this address, including the proxy's own.
     for kill in [
         &["KILL", "ADDR", &addr][..],
         &["KILL", &addr],

@@ -1,6 +1,7 @@
-//! How long nothing is written when something dies: two cells, a client that knows both, and a fault after the other.
+//! Measures how long writes stop after a fault. It uses two cells and a client that knows both, and injects one fault at a time.
 //!
-//! `make outages` prints a table of many; here a few of each kind show that nothing is lost and the other cell serves.
+//! `make outages` runs many rounds and prints a table. The normal suite runs a few of each kind, to show that no write is lost and the
+//! other cell serves.
 
 use redoubt_client::Writer;
 use redoubt_tests::{DevCluster, Options, eventually};
@@ -13,16 +14,16 @@ use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// What happens in one round.
+/// The fault of one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     /// `redoubt failover`.
     Planned,
     /// The serving redis-server is killed.
     Server,
-    /// The serving cell is: server, proxy and replay at once.
+    /// The serving cell's server, proxy and replay are killed at once.
     Cell,
-    /// The journal's leader is.
+    /// The journal's leader is killed.
     Leader,
 }
 
@@ -39,14 +40,14 @@ impl Fault {
     }
 }
 
-/// A client that counts, over whichever cell answers, and notes when each number was acknowledged.
+/// A client that increments a counter through any cell that answers, and records when each value was acknowledged.
 struct Counter {
     stop: Arc<AtomicBool>,
     acked: Arc<Mutex<Vec<(Instant, i64)>>>,
     thread: std::thread::JoinHandle<()>,
 }
 
-/// One INCR over `conn`, which is made if there is none.
+/// Sends one INCR over `conn`, and connects first if necessary.
 fn count(conn: &mut Option<TcpStream>, port: u16) -> std::io::Result<i64> {
     if conn.is_none() {
         let made = TcpStream::connect(("127.0.0.1", port))?;
@@ -92,7 +93,7 @@ impl Counter {
         self.acked.lock().unwrap().last().copied()
     }
 
-    /// Waits until the count goes on.
+    /// Waits until the counter advances.
     async fn goes_on(&self) {
         let from = self.last();
         eventually("the next writes", SOON, || {
@@ -101,7 +102,7 @@ impl Counter {
         .await;
     }
 
-    /// The longest time in which nothing was acknowledged since `began`.
+    /// Returns the longest time without an acknowledgement since `began`.
     fn outage(&self, began: Instant) -> Duration {
         let acked = self.acked.lock().unwrap();
         let from = acked.partition_point(|(at, _)| *at < began).saturating_sub(1);
@@ -109,7 +110,8 @@ impl Counter {
         pairs.max().unwrap_or_default()
     }
 
-    /// Every number that was acknowledged is higher than the one before: none was lost, and none seen too early.
+    /// Stops the client and returns the number of acknowledgements. Asserts that each value is higher than the previous one, so none was
+    /// lost or seen too early.
     fn end(self) -> usize {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().unwrap();
@@ -135,7 +137,7 @@ async fn writer(cluster: &DevCluster) -> Writer {
     .await
 }
 
-/// Waits until another cell than the writer could take over, and all nodes are level.
+/// Waits until a standby cell could take over and all nodes answer.
 async fn healed(cluster: &DevCluster) {
     let client = cluster.journal();
     eventually("a standby, and all nodes", SOON, || async {
@@ -158,7 +160,7 @@ async fn healed(cluster: &DevCluster) {
     .await;
 }
 
-/// One fault; returns how long nothing was written.
+/// Injects one fault. Returns how long writes stopped.
 async fn round(cluster: &DevCluster, counter: &Counter, fault: Fault) -> Duration {
     healed(cluster).await;
     counter.goes_on().await;

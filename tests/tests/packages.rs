@@ -1,4 +1,4 @@
-//! What is packaged can be installed, runs as services of the system, and goes again.
+//! The packages can be installed, run as system services, and be removed.
 
 pub(crate) mod machine;
 mod operator;
@@ -25,7 +25,7 @@ pub(crate) fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// Runs a command that must succeed, and returns what it printed.
+/// Runs a command that must succeed, and returns its output.
 pub(crate) fn output(command: &mut Command) -> String {
     let ended = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     let [out, err] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
@@ -33,7 +33,7 @@ pub(crate) fn output(command: &mut Command) -> String {
     out.trim().to_owned()
 }
 
-/// Packages the programs that are tested, into root's home directory. `kind` is deb or tar.
+/// Packages the programs under test into root's home directory. `kind` is deb or tar.
 pub(crate) fn package(system: &System, kind: &str) {
     output(
         Command::new(repository().join("packaging/build"))
@@ -44,11 +44,12 @@ pub(crate) fn package(system: &System, kind: &str) {
     );
 }
 
-/// A further journal node on the same machine: the packaged unit, with another name.
+/// Adds another journal node to the machine, as a renamed copy of the packaged unit.
 fn further_node(machine: &Machine, name: &str) {
     let unit =
         std::fs::read_to_string(machine.path("/usr/lib/systemd/system/redoubt-journal.service")).unwrap();
-    // Both its configuration and its directory. The proxy and the replay are ordered behind the packaged unit alone.
+    // Change both its configuration and its directory. The proxy and the replay start only after the packaged unit, so add the same order
+    // here.
     let unit = unit
         .replace("redoubt/journal", &format!("redoubt/{name}"))
         .replace("redoubt/redoubt.toml", &format!("redoubt/{name}.toml"))
@@ -67,7 +68,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
     let machine = Machine::boot(&system);
     install.run(&machine);
 
-    // Nothing runs that nobody has configured, and a start that was asked for all the same says what is missing.
+    // No unit runs before it is configured. An attempt to start one reports the missing settings.
     for unit in [
         "redoubt-journal",
         "redoubt-replay",
@@ -87,7 +88,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         assert!(said.contains("required arguments were not provided"), "{said}");
     }
 
-    // The sample's examples, all on one host. The nodes have their certificate in their own table.
+    // Use the sample's examples, all on one host. The nodes' certificate is set in their own table.
     machine.run(
         "redoubt certs certs --node 127.0.0.1 --cell 127.0.0.1 && cp certs/cell-*/* /etc/redoubt/tls \
          && cp -r certs/node-* /etc/redoubt/tls/node && chown -R redoubt /etc/redoubt/tls/*",
@@ -110,7 +111,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
     }
     machine.run("printf 'port 7201\\nreplicaof 127.0.0.1 7301\\n' >> /etc/redis/redis.conf");
 
-    // Each start returns when the program has said that it is ready.
+    // Each start returns when the program has reported that it is ready.
     machine.run("systemctl daemon-reload && systemctl restart redis-server");
     machine.run("systemctl start redoubt-journal redoubt-journal-2 redoubt-journal-3");
     machine.run(
@@ -126,7 +127,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         "{status}"
     );
 
-    // They stop in order, within their time, and go on with what they had.
+    // The units stop cleanly within their timeouts, and keep their data across a restart.
     let units =
         "redoubt-proxy redis-server redoubt-replay redoubt-journal redoubt-journal-2 redoubt-journal-3";
     machine.run(&format!("systemctl stop {units}"));
@@ -160,7 +161,7 @@ fn the_tarball_unpacks_and_its_programs_and_units_run() {
     }
     add_units.run(&machine);
 
-    // The sample has TLS on: a node starts only once it has its certificate.
+    // The sample enables TLS, so a node starts only once it has its certificate.
     machine.run("sed -i -E 's/^#(name|dir) /\\1 /' /etc/redoubt/redoubt.toml");
     assert!(!machine.attempt("systemctl start redoubt-journal").0);
     let log = machine.run("systemctl stop redoubt-journal; journalctl --sync; journalctl --no-pager");

@@ -1,16 +1,16 @@
-//! What the pages in docs/ name is there: tests, messages, and other pages.
+//! The tests, messages and pages that docs/ refers to exist.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What servers say by themselves, among what docs/troubleshooting.md lists for clients.
+/// Prefixes of the errors in docs/troubleshooting.md that come from the server, not from Redoubt.
 const OF_SERVERS: [&str; 4] = ["BUSY ", "NOAUTH ", "NOREPLICAS ", "READONLY "];
 
-/// A test by the number of its hazard, its file and its name.
+/// A set of tests, each as its hazard's number, its file and its name.
 type Listed = BTreeSet<(u8, String, String)>;
 
-/// The sources in `dir` and below it, but for what is built or fetched.
+/// Collects the Rust sources below `dir`, except those that are built or fetched.
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
@@ -23,13 +23,13 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The hazards that a name begins with: 4 and 7 of `h04_h07_a_disk_rots`.
+/// Returns the hazards that a name begins with: 4 and 7 for `h04_h07_a_disk_rots`.
 fn hazards_of(name: &str) -> impl Iterator<Item = u8> {
     name.split('_')
         .map_while(|word| word.strip_prefix('h')?.parse().ok())
 }
 
-/// The functions of the sources that are named after hazards.
+/// Returns the functions in the sources that are named after hazards.
 fn in_the_sources(root: &Path) -> Listed {
     let mut files = Vec::new();
     sources(root, &mut files);
@@ -48,7 +48,7 @@ fn in_the_sources(root: &Path) -> Listed {
     listed
 }
 
-/// What the page lists: below `## H4: …`, a line for each file, with the names behind it.
+/// Returns the tests that the page lists. Below a heading such as `## H4: …`, each line has a file and its tests.
 fn on_the_page(root: &Path) -> Listed {
     let page = fs::read_to_string(root.join("docs/hazards.md")).unwrap();
     let mut listed = Listed::new();
@@ -64,7 +64,7 @@ fn on_the_page(root: &Path) -> Listed {
     listed
 }
 
-/// All sources as one text, in which a string that goes over several lines stands on one.
+/// Returns all sources as one text, with continued string literals joined into one line.
 fn all_text(root: &Path) -> String {
     let mut files = Vec::new();
     sources(root, &mut files);
@@ -100,7 +100,7 @@ fn the_page_of_hazards_lists_all_their_tests() {
     assert!((1..=27).all(|hazard| there.iter().any(|(h, ..)| *h == hazard)));
 }
 
-/// The first cell of a row holds messages, with `…` for what varies.
+/// The first cell of a row holds messages, with `…` for the variable parts.
 #[test]
 fn the_messages_that_troubleshooting_explains_are_said() {
     let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
@@ -121,7 +121,7 @@ fn the_messages_that_troubleshooting_explains_are_said() {
     assert!(looked_for > 80, "{looked_for} parts of messages were found");
 }
 
-/// What can be linked to on a page: its headings, as they are named in links.
+/// Returns the link anchors of a page's headings.
 fn headings(page: &str) -> BTreeSet<String> {
     let mut in_code = false;
     let mut found = BTreeSet::new();

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// `path` and everything below it. Running programs may remove a file meanwhile.
+/// Returns `path` and everything below it. Running programs may remove a file meanwhile.
 fn tree(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let below = entries.flat_map(|entry| tree(&entry.path()));

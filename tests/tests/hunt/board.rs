@@ -1,11 +1,11 @@
-//! What all clients of a hunt know together, and what it forbids to see.
+//! Holds the knowledge that all clients of a hunt share, and checks each read against it.
 //!
-//! A *register* is a key, or some keys that are always written at once. One client writes it, and its states are counted:
-//! version 1, 2, 3, … So who sees a version has seen what is linearizable exactly if no earlier version is seen by anyone who
-//! asks afterwards, and nothing was seen before it was sent. A *floor* is the latest version that was acknowledged or seen.
+//! A *register* is a key, or several keys that are always written together. One client writes it, and its states are numbered: version 1,
+//! 2, 3, … Its history is linearizable exactly if no read returns a version older than one that was known when the read began, and no read
+//! returns a version before it was sent. The *floor* is the latest version that was acknowledged or read.
 //!
-//! A writer that loses its connection does not know what became of its last writes, and they may be executed late. It leaves
-//! its registers behind and goes on with new ones; readers look at the old ones now and then, and may see them go on, never back.
+//! A writer that loses its connection does not know the outcome of its last writes, which may still be executed later. So it abandons its
+//! registers and continues with new ones. Readers sometimes read the abandoned registers, which may advance but never go back.
 
 use super::shapes::{Claim, Shape};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,11 +15,11 @@ use tokio::sync::Notify;
 /// One register.
 #[derive(Debug)]
 pub struct Slot {
-    /// Its number, which its keys are named after.
+    /// The register's number, which appears in its key names.
     pub id: usize,
-    /// What it is made of.
+    /// The register's data type and write pattern.
     pub shape: Shape,
-    /// Its databases, where it has some of its own: see [`Shape::databases`].
+    /// The register's own databases, if it has any: see [`Shape::databases`].
     pub dbs: [u64; 2],
     issued: AtomicU64,
     acked: AtomicU64,
@@ -27,41 +27,42 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// The name of its key `part`.
+    /// Returns the name of the register's key `part`.
     pub fn key(&self, part: &str) -> String {
         format!("hunt:{}:{part}", self.id)
     }
 
-    /// Everything up to version `n` is about to be sent.
+    /// Records that all versions up to `n` are about to be sent.
     pub fn issue(&self, n: u64) {
         self.issued.fetch_max(n, Ordering::SeqCst);
     }
 
-    /// Version `n` was acknowledged.
+    /// Records that version `n` was acknowledged.
     pub fn ack(&self, n: u64) {
         self.acked.fetch_max(n, Ordering::SeqCst);
         self.floor.fetch_max(n, Ordering::SeqCst);
     }
 
-    /// The latest version that somebody knows to be durable.
+    /// Returns the latest version that any client knows to be durable.
     pub fn floor(&self) -> u64 {
         self.floor.load(Ordering::SeqCst)
     }
 
-    /// The latest version that was acknowledged to its writer.
+    /// Returns the latest version that was acknowledged to its writer.
     pub fn acked(&self) -> u64 {
         self.acked.load(Ordering::SeqCst)
     }
 
-    /// The latest version that was sent.
+    /// Returns the latest version that was sent.
     pub fn issued(&self) -> u64 {
         self.issued.load(Ordering::SeqCst)
     }
 
-    /// A read has shown `claim`, which was asked for when `low` was known. Returns the earliest version that it can be.
+    /// Checks a read that showed `claim` and began when version `low` was known. Raises the floor to the earliest version that fits, and
+    /// returns that version.
     ///
     /// # Errors
-    /// With what is wrong about it.
+    /// When no version from `low` to the last sent one fits the claim.
     pub fn saw(&self, claim: Claim, low: u64) -> Result<u64, String> {
         let issued = self.issued();
         let found = match claim {
@@ -82,39 +83,39 @@ impl Slot {
     }
 }
 
-/// What all clients share.
+/// The state that all clients share.
 #[derive(Debug)]
 pub struct Board {
     slots: RwLock<Vec<Arc<Slot>>>,
-    /// The slot of each register that is written now.
+    /// The slots of the registers that are currently written.
     current: RwLock<Vec<usize>>,
     databases: AtomicU64,
-    /// Registers that were just written by those who write rarely, and by those who never rest.
+    /// The register that was written last by a calm writer, and by a busy writer.
     fresh: [AtomicU64; 2],
     written: [Notify; 2],
     stop: AtomicBool,
     failure: Mutex<Option<String>>,
-    /// Commands that read and were answered, and what they showed of single registers.
+    /// The number of read commands that got a reply.
     pub reads: AtomicU64,
-    /// See `reads`.
+    /// The number of register versions that those replies showed.
     pub shown: AtomicU64,
-    /// Messages and notifications that came.
+    /// The number of messages and notifications received.
     pub heard: AtomicU64,
-    /// Versions that were acknowledged.
+    /// The number of acknowledged versions.
     pub writes: AtomicU64,
-    /// Connections that were closed.
+    /// The number of closed connections.
     pub closed: AtomicU64,
-    /// Keys whose end by time somebody was told of: slot and version.
+    /// The slot and version of each key whose expiry was announced to a client.
     pub ended: Mutex<std::collections::BTreeSet<(usize, u64)>>,
 }
 
 impl Board {
-    /// Nothing is known.
+    /// Returns an empty board.
     pub fn new() -> Board {
         Board {
             slots: RwLock::default(),
             current: RwLock::default(),
-            // The first two are shared.
+            // Databases 0 and 1 are shared.
             databases: AtomicU64::new(2),
             fresh: [const { AtomicU64::new(0) }; 2],
             written: [const { Notify::const_new() }; 2],
@@ -129,7 +130,7 @@ impl Board {
         }
     }
 
-    /// A new register in place of `old`, or beside all others.
+    /// Creates a register. It replaces `old` among the current registers, if that is given.
     pub fn open(&self, shape: Shape, old: Option<&Slot>) -> Arc<Slot> {
         let count = shape.databases();
         let db = self.databases.fetch_add(count, Ordering::SeqCst);
@@ -154,17 +155,17 @@ impl Board {
         slot
     }
 
-    /// The register of this number, if there is one.
+    /// Returns the register with this number, if it exists.
     pub fn slot(&self, id: usize) -> Option<Arc<Slot>> {
         self.slots.read().unwrap().get(id).cloned()
     }
 
-    /// Every register that there was.
+    /// Returns all registers, including abandoned ones.
     pub fn all(&self) -> Vec<Arc<Slot>> {
         self.slots.read().unwrap().clone()
     }
 
-    /// Those that are written now.
+    /// Returns the registers that are currently written.
     pub fn current(&self) -> Vec<Arc<Slot>> {
         let slots = self.slots.read().unwrap();
         self.current
@@ -175,43 +176,43 @@ impl Board {
             .collect()
     }
 
-    /// A register was just written, and the write is on its way: `busily` by one of those who never rest.
+    /// Announces that a write to `slot` is in flight. `busily` says whether a busy writer sent it.
     pub fn sent(&self, slot: &Slot, busily: bool) {
         self.fresh[usize::from(busily)].store(slot.id as u64, Ordering::SeqCst);
         self.written[usize::from(busily)].notify_waiters();
     }
 
-    /// Waits until one is just written. Cancel-safe.
+    /// Waits for the next write of a busy or a calm writer, and returns its register. Cancel-safe.
     pub async fn just_written(&self, busily: bool) -> Option<Arc<Slot>> {
         self.written[usize::from(busily)].notified().await;
         self.slot(self.fresh[usize::from(busily)].load(Ordering::SeqCst) as usize)
     }
 
-    /// Something is wrong. The first to say so is heard, and everybody stops.
+    /// Records a failure and stops all clients. Only the first failure is kept.
     pub fn fail(&self, why: String) {
         self.failure.lock().unwrap().get_or_insert(why);
         self.end();
     }
 
-    /// What is wrong.
+    /// Returns the first failure, if there was one.
     pub fn failure(&self) -> Option<String> {
         self.failure.lock().unwrap().clone()
     }
 
-    /// Everybody is to stop.
+    /// Asks all clients to stop.
     pub fn end(&self) {
         self.stop.store(true, Ordering::SeqCst);
-        // Those who wait for a write look again.
+        // Wake the clients that wait for a write.
         self.written.iter().for_each(Notify::notify_waiters);
     }
 
-    /// Whether everybody is to stop.
+    /// Whether the clients must stop.
     pub fn ended(&self) -> bool {
         self.stop.load(Ordering::SeqCst)
     }
 }
 
-/// Adds one.
+/// Increments a counter.
 pub fn count(to: &AtomicU64) {
     to.fetch_add(1, Ordering::Relaxed);
 }
@@ -227,7 +228,7 @@ fn what_is_older_than_known_or_newer_than_sent_is_not_let_pass() {
     for wrong in [Claim::Is(11), Claim::Is(21), Claim::Is(16)] {
         assert!(slot.saw(wrong, 12).is_err(), "{wrong:?}");
     }
-    // A list is empty at 16, the next time after 12, and has two elements at 18; it has seven at 15, and not again before 23.
+    // After version 12, the list has seven elements at 15, is empty at 16, and has two elements at 18. It next has seven at 23.
     assert_eq!(slot.saw(Claim::Len(7), 12), Ok(15));
     assert_eq!(slot.saw(Claim::Absent, 12), Ok(16));
     assert_eq!(slot.saw(Claim::Len(2), 16), Ok(18));

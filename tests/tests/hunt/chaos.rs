@@ -1,32 +1,32 @@
-//! What happens to a cluster that is hunted on: each misfortune is a function of the seed.
+//! Injects faults into the cluster of a hunt. The seed determines each fault.
 
 use redoubt_tests::DevCluster;
 use redoubt_tests::Dice;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 
-/// One misfortune.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Blow {
-    /// The quorum stands still, the master goes on, and then all that may know of what it did dies.
+    /// Two nodes are suspended while the master keeps writing. Then those nodes, the master and the proxy are killed.
     Disaster,
-    /// The same, but the proxy lives.
+    /// Two nodes are suspended while the master keeps writing. Then only the master is killed.
     MasterAhead,
-    /// A journal node dies, or two.
+    /// One or two journal nodes are killed.
     NodesKilled,
-    /// A journal node stands still, or two.
+    /// One or two journal nodes are suspended.
     NodesPaused,
-    /// The master dies.
+    /// The master is killed.
     MasterKilled,
-    /// The proxy dies.
+    /// The proxy is killed.
     ProxyKilled,
-    /// The proxy stands still, perhaps for longer than its lease.
+    /// The proxy is suspended, possibly for longer than its lease.
     ProxyPaused,
-    /// The master stands still.
+    /// The master is suspended.
     MasterPaused,
 }
 
-/// The first is one that shows at once whether anything was seen too early.
+/// The first faults of every hunt. A disaster comes first, because it reveals at once whether a client read data too early.
 const BEGINNING: [Blow; 2] = [Blow::Disaster, Blow::NodesPaused];
 const LATER: [Blow; 12] = [
     Blow::Disaster,
@@ -43,7 +43,7 @@ const LATER: [Blow; 12] = [
     Blow::MasterPaused,
 ];
 
-/// What has happened so far.
+/// The source of faults, with a record of those so far.
 pub struct Chaos {
     dice: Dice,
     done: BTreeMap<Blow, u64>,
@@ -51,7 +51,7 @@ pub struct Chaos {
 }
 
 impl Chaos {
-    /// Nothing yet.
+    /// Starts with no faults.
     pub fn new(dice: Dice) -> Chaos {
         Chaos {
             dice,
@@ -60,17 +60,17 @@ impl Chaos {
         }
     }
 
-    /// How many blows there were.
+    /// Returns the number of faults so far.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// How many of each.
+    /// Returns the number of faults of each kind.
     pub fn done(&self) -> &BTreeMap<Blow, u64> {
         &self.done
     }
 
-    /// Which is next.
+    /// Chooses the next fault.
     pub fn next(&mut self) -> Blow {
         let begins = BEGINNING.get(self.count as usize).copied();
         let blow = begins.unwrap_or_else(|| self.dice.pick(&LATER));
@@ -79,7 +79,7 @@ impl Chaos {
         blow
     }
 
-    /// Strikes, and heals what was stopped; what was killed is started again by the supervisor.
+    /// Injects a fault and resumes the suspended processes. The supervisor restarts the killed ones.
     pub async fn strike(&mut self, blow: Blow, cluster: &DevCluster) {
         match blow {
             Blow::Disaster | Blow::MasterAhead => {
@@ -125,7 +125,7 @@ impl Chaos {
         }
     }
 
-    /// A node, or two.
+    /// Picks one or two nodes.
     fn nodes(&mut self) -> Vec<String> {
         let first = self.dice.roll(3);
         (0..=self.dice.roll(2))

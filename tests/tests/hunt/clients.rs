@@ -1,4 +1,4 @@
-//! Those who write and those who read.
+//! The writers and readers of a hunt.
 
 use super::board::{Board, Slot, count};
 use super::reads::{Ask, Asking};
@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long a client waits that could not connect.
+/// How long a client waits before it tries to connect again.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// A client, and what it has of its own.
+/// One client of a hunt.
 pub struct Client {
     pub board: Arc<Board>,
     pub port: u16,
@@ -22,7 +22,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A connection, once one is to be had; `None` when all is over.
+    /// Retries until it has a connection. Returns `None` when the hunt has ended.
     pub async fn connect(&mut self) -> Option<Line> {
         while !self.board.ended() {
             if let Ok(line) = Line::open(self.port).await {
@@ -33,7 +33,7 @@ impl Client {
         None
     }
 
-    /// Notes that the connection was closed.
+    /// Counts a closed connection and waits a moment.
     pub async fn closed(&self) {
         count(&self.board.closed);
         tokio::time::sleep(AGAIN).await;
@@ -45,7 +45,7 @@ impl Client {
             .fail(format!("{}, {what} (register {id}, {shape:?}): {why}", self.name));
     }
 
-    /// Writes registers of these shapes without rest, or with a pause of up to so many milliseconds.
+    /// Writes registers of these shapes, with a pause of up to `pause_ms_max` between writes. A busy writer has no pause.
     pub async fn write(mut self, shapes: Vec<Shape>, pause_ms_max: u64) {
         let open = |board: &Board| shapes.iter().map(|shape| board.open(*shape, None)).collect();
         let mut slots: Vec<Arc<Slot>> = open(&self.board);
@@ -54,13 +54,13 @@ impl Client {
                 return;
             }
             self.closed().await;
-            // What was on its way may still be executed, or not: nobody writes there any more.
+            // Writes in flight may still be executed, so abandon these registers.
             let anew = slots.iter().map(|old| self.board.open(old.shape, Some(old)));
             slots = anew.collect();
         }
     }
 
-    /// Until all is over.
+    /// Writes on one connection until the hunt ends.
     async fn write_on(
         &mut self,
         line: &mut Line,
@@ -71,7 +71,7 @@ impl Client {
         let mut answers: usize = slots.iter().map(|slot| slot.prepare(&mut out)).sum();
         let mut versions = vec![0; slots.len()];
         let busily = pause_ms_max == 0;
-        // What answers end which version.
+        // For each version, the number of replies after which it is acknowledged.
         let mut sent: Vec<(usize, u64)> = Vec::new();
         let mut answer = Answer::default();
         while !self.board.ended() {
@@ -85,7 +85,7 @@ impl Client {
                 answers += slot.write(n, &mut out);
                 sent.push((answers, n));
                 expiring = slot.shape.expires(n);
-                // The end that nobody writes is the next version.
+                // The key's expiry counts as the next version, although no client writes it.
                 slot.issue(n + u64::from(expiring));
                 if expiring {
                     break;
@@ -118,7 +118,7 @@ impl Client {
         Ok(())
     }
 
-    /// Waits until the key has ended by time, in version `n`.
+    /// Waits until the key has expired, which is version `n`.
     async fn until_gone(&mut self, line: &mut Line, slot: &Arc<Slot>, n: u64) -> Result<(), Closed> {
         let (mut out, mut answer) = (BytesMut::new(), Answer::default());
         while !self.board.ended() {
@@ -135,7 +135,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads without rest, up to so many commands at once.
+    /// Reads without a pause, in pipelines of up to `at_once_max` commands.
     pub async fn read(mut self, at_once_max: u64, resp3: bool) {
         let mut known = Known::default();
         while let Some(mut line) = self.connect().await {
@@ -144,7 +144,7 @@ impl Client {
                 continue;
             }
             while !self.board.ended() {
-                // Most are short, so that a read which could leave early is not behind one that can't.
+                // Most pipelines are short, so that a read that could leave early does not wait behind one that can't.
                 let most = 1 + self.dice.roll(at_once_max);
                 let many = 1 + self.dice.roll(most);
                 let current = self.board.current();
@@ -153,7 +153,7 @@ impl Client {
                 let mut asking = reads.asking();
                 for _ in 0..many {
                     match self.dice.roll(16) {
-                        // What was left behind may go on for a moment, never back.
+                        // An abandoned register may still advance, but never go back.
                         0 => asking.read(&all[self.dice.roll(all.len() as u64) as usize], &mut self.dice),
                         1 => self.together(&mut asking, &current),
                         _ => asking.read(&self.dice.pick(&current), &mut self.dice),
@@ -162,7 +162,7 @@ impl Client {
                 if self.run(&mut line, &mut reads, &mut known).await.is_err() {
                     break;
                 }
-                // On one thread: others have their turn.
+                // All clients share one thread, so let the others run.
                 tokio::task::yield_now().await;
             }
             if self.board.ended() {
@@ -172,8 +172,8 @@ impl Client {
         }
     }
 
-    /// Reads what others have just written, before that can be committed. `plainly`: with nothing that would need a connection
-    /// of its own, so that it always shares one.
+    /// Reads each register right after another client has written it, before the write can be committed. With `plainly`, it uses only
+    /// commands that keep it on a shared connection.
     pub async fn read_at_once(mut self, busily: bool, plainly: bool) {
         let mut known = Known::default();
         while let Some(mut line) = self.connect().await {
@@ -201,7 +201,7 @@ impl Client {
         }
     }
 
-    /// Some registers of one value each, at once.
+    /// Reads several single-value registers atomically.
     fn together(&mut self, asking: &mut Asking<'_>, current: &[Arc<Slot>]) {
         let simple = |slot: &&Arc<Slot>| matches!(slot.shape, Shape::Text | Shape::Count | Shape::Away);
         let simple: Vec<Arc<Slot>> = current.iter().filter(simple).cloned().collect();
@@ -241,7 +241,7 @@ impl Client {
             }
         };
         for seen in shown {
-            // On this connection, and on those that this client had before, commands are executed in order.
+            // This client's commands are executed in order, also across its reconnections.
             let own = known.of(seen.slot.id);
             match seen.slot.saw(seen.claim, seen.low.max(*own)) {
                 Ok(n) => *own = n,
@@ -263,7 +263,7 @@ async fn hello(line: &mut Line) -> Result<(), Closed> {
     line.answer(&mut answer).await
 }
 
-/// Reads that are sent at once.
+/// A pipeline of reads.
 #[derive(Default)]
 struct Reads {
     out: BytesMut,
@@ -279,7 +279,7 @@ impl Reads {
     }
 }
 
-/// The latest version that a client saw itself, by register.
+/// The latest version that a client has read itself, by register.
 #[derive(Default)]
 struct Known(Vec<u64>);
 

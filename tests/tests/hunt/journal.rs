@@ -1,4 +1,4 @@
-//! What the final journal holds of each register: its groups are counted, and each must bear the number that it has by that.
+//! Checks each register against the final journal. The nth transaction on a register must contain version number n.
 
 use super::board::{Board, Slot};
 use super::shapes::Shape;
@@ -9,29 +9,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Far more than a machine takes for what a run writes.
+/// Far more time than any machine needs to read a run's journal.
 const IN_TIME: Duration = Duration::from_secs(600);
 
-/// What was read of the journal so far.
+/// The state of the scan through the journal.
 struct Reading {
     slots: Vec<Arc<Slot>>,
     /// The register that a database belongs to.
     of_db: BTreeMap<u64, usize>,
     versions: Vec<u64>,
-    /// The last that was written to a register's spare key, which the next command takes from there.
+    /// The words of the last write to each register's spare key. The next command moves that value into the register.
     spare: Vec<Vec<Vec<u8>>>,
-    /// Keys that have ended by time.
+    /// The keys that have expired.
     ended: BTreeSet<(usize, u64)>,
     db: u64,
-    /// The group that is being read: its registers, and all words of the commands on each.
+    /// The current transaction: its registers, each with all words of the commands on it.
     group: BTreeMap<usize, Vec<Vec<u8>>>,
     in_multi: bool,
 }
 
-/// Reads the whole journal, and holds against it what everybody has seen. Returns how many groups of registers it holds.
+/// Reads the whole journal and compares it with the clients' observations. Returns the number of register versions in it.
 ///
 /// # Panics
-/// With what somebody saw or was acknowledged that is not there, or is not what it was.
+/// When a version that was read or acknowledged is missing or different.
 pub async fn holds_all(journal: &Client, board: &Board) -> u64 {
     let slots = board.all();
     let of_db = slots
@@ -144,7 +144,7 @@ impl Reading {
                     touched.insert(id);
                 }
                 "t" => self.spare[id].extend(words()),
-                // What is written before the first version, and channels.
+                // Skip the key that is written before the first version, and the channel.
                 "s" | "news" => {}
                 part if shape == Shape::Note && !command.is("SET") => {
                     let n = part.strip_prefix('n').and_then(|n| n.parse().ok());

@@ -1,4 +1,4 @@
-//! Those who are told: subscribers of messages and of the server's notifications, and who waits for a stream's next entry.
+//! The clients that wait for events: subscribers to messages and keyspace notifications, and blocked stream readers.
 
 use super::board::{Slot, count};
 use super::clients::Client;
@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often one looks whether all is over.
+/// How often a listener checks whether the hunt has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Which register a name is of, and which part of it.
+/// Splits a key or channel name into the register's number and the part.
 fn named(name: &[u8]) -> Option<(usize, &str)> {
     let name = std::str::from_utf8(name).ok()?;
     let (id, part) = name.strip_prefix("hunt:")?.split_once(':')?;
@@ -21,7 +21,7 @@ fn named(name: &[u8]) -> Option<(usize, &str)> {
 }
 
 impl Client {
-    /// Hears messages that tell of writes, and notifications of the server's.
+    /// Receives the messages that announce writes, and the server's keyspace notifications.
     pub async fn listen(mut self, resp3: bool) {
         while let Some(mut line) = self.connect().await {
             match self.listen_on(&mut line, resp3).await {
@@ -41,7 +41,7 @@ impl Client {
             &mut out,
         );
         line.send(&mut out).await?;
-        // The last that came on this connection, by register and whether it was a message.
+        // The last version received on this connection, by register and by whether it was a notification.
         let mut last = BTreeMap::new();
         let mut answer = Answer::default();
         while !self.board.ended() {
@@ -88,11 +88,11 @@ impl Client {
         if before.is_some_and(|before| n <= before) {
             return Err(format!("{before:?} came before"));
         }
-        // It tells that the write is durable, not that it is the newest: no floor for itself.
+        // A message proves that the write is durable, not that it is the newest. So don't check it against the floor.
         slot.saw(Claim::Is(n), 0).map(drop)
     }
 
-    /// Waits for streams' next entries.
+    /// Blocks for new entries of the streams.
     pub async fn wait(mut self) {
         while let Some(mut line) = self.connect().await {
             match self.wait_on(&mut line).await {
@@ -149,7 +149,7 @@ impl Client {
                 continue;
             }
             let Some(id) = of else {
-                // Nothing came.
+                // The read timed out.
                 return Ok(());
             };
             let n = of_entry(answer.leaf(at))?;

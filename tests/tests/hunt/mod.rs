@@ -1,9 +1,16 @@
-//! A hunt for dirty reads: writers and readers at full speed while nodes, master and proxy are killed and stopped; nobody
-//! may ever see what the final journal does not hold, nor what is older than what anybody knew before.
+//! Hunts for dirty reads. Writers and readers run at full speed while nodes, master and proxy are killed and suspended. No client may read
+//! data that the final journal lacks, or data older than any client knew before.
 //!
-//! In the order of a value's path: what a register is (`shapes`), how it is read (`reads`), what may be seen of it (`board`),
-//! who writes, reads (`clients`) and listens (`listeners`, `wire`), what happens meanwhile (`chaos`), and what the journal
-//! holds in the end (`journal`). All choices are a function of the seed (`dice`); when they fall is not.
+//! | module | job |
+//! |---|---|
+//! | `shapes` | Defines the registers and their writes |
+//! | `reads` | Defines the ways to read a register |
+//! | `board` | Decides which versions a read may return |
+//! | `clients`, `listeners`, `wire` | Write, read and subscribe |
+//! | `chaos` | Injects faults |
+//! | `journal` | Checks the final journal |
+//!
+//! The seed determines all choices (`dice`), but not their timing.
 #![allow(
     unreachable_pub,
     clippy::disallowed_methods,
@@ -32,13 +39,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Databases of the servers: registers that flush and swap have some of their own, and leave them behind.
+/// The number of databases on each server. Registers that flush or swap have their own, and these are never reused.
 const DATABASES: u64 = 4096;
-/// An outage, a failover and a few thousand operations, on two shared cores.
+/// The time allowed for an outage, a failover and a few thousand operations on two shared cores.
 const AGAIN: Duration = Duration::from_secs(90);
-/// Reads between two misfortunes: also what must be answered for the hunt to go on.
+/// The number of reads that must be answered between two faults.
 const READS_BETWEEN: u64 = 8_000;
-/// What those have registers of who never rest.
+/// The registers of each busy writer. Busy writers never pause.
 const BUSY: [&[Shape]; 6] = [
     &[Shape::Text, Shape::Text],
     &[Shape::Hash, Shape::Sorted],
@@ -47,7 +54,7 @@ const BUSY: [&[Shape]; 6] = [
     &[Shape::Many, Shape::Deadline],
     &[Shape::Flush, Shape::Swap, Shape::Away],
 ];
-/// And those who write now and then: keys that nobody else has written for a while.
+/// The registers of each calm writer. Calm writers pause, so their keys stay unchanged for a while.
 const CALM: [&[Shape]; 4] = [
     &[Shape::Text, Shape::Hash, Shape::List, Shape::Set, Shape::Sorted],
     &[Shape::Stream, Shape::Count, Shape::Many, Shape::Deadline],
@@ -55,29 +62,30 @@ const CALM: [&[Shape]; 4] = [
     &[Shape::Note, Shape::Many],
 ];
 
-/// How long a hunt lasts.
+/// The settings of a hunt.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Where its choices come from.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// Reads at least.
+    /// The minimum number of reads.
     pub reads: u64,
-    /// Misfortunes at least.
+    /// The minimum number of faults.
     pub blows: u64,
     /// Whether clients share connections to the server.
     pub shared: bool,
-    /// Whether some write what may touch any key, as a FLUSHDB: no read leaves before a commit then.
+    /// Whether some writes may touch any key, as FLUSHDB does. No read then leaves before a commit.
     pub unclear: bool,
 }
 
-/// Hunts, and tells what it has seen.
+/// Runs a hunt and prints its statistics.
 ///
 /// # Panics
-/// With the first that was seen and must not be.
+/// At the first read that breaks a guarantee.
 pub async fn hunt(plan: Plan) {
     println!("{plan:?}");
     let mut args = vec![("proxy", format!("--shared-upstream={}", plan.shared))];
-    // Both ways to know that a read is of the present. A clean one leaves as early as it ever may where it waits for no round.
+    // Cover both ways to prove that a read is current. With a lease, a clean read waits for no quorum round and leaves as early as
+    // possible.
     let reads = if plan.shared { "lease" } else { "quorum" };
     args.push(("proxy", format!("--reads={reads}")));
     for kind in ["master", "replica"] {
@@ -168,7 +176,7 @@ fn start(board: &Arc<Board>, port: u16, plan: Plan) -> Vec<JoinHandle<()>> {
         tasks.push(tokio::spawn(writer.write(wanted(shapes), 30)));
     }
     for n in 0..10u64 {
-        // A few that ask for one thing at a time, most that never let the proxy rest.
+        // A few readers send one command at a time. Most use deep pipelines, which keep the proxy busy.
         let at_once = if n < 3 { 1 } else { 120 };
         let reader = client(format!("reader {n}"));
         tasks.push(tokio::spawn(reader.read(at_once, n % 3 == 0)));
@@ -187,7 +195,7 @@ fn start(board: &Arc<Board>, port: u16, plan: Plan) -> Vec<JoinHandle<()>> {
     tasks
 }
 
-/// Waits until reads and writes have gone on.
+/// Waits until both reads and writes have made progress.
 async fn progress(board: &Board, clients: &[JoinHandle<()>], more: u64) {
     let now = || [&board.reads, &board.writes].map(|count| count.load(Ordering::SeqCst));
     let from = now();

@@ -1,4 +1,4 @@
-//! The ways to read a register, and what an answer shows. Pure.
+//! Defines the ways to read a register, and interprets their replies. Pure.
 
 use super::board::Slot;
 use super::shapes::{Claim, FAR, Shape};
@@ -7,64 +7,64 @@ use bytes::BytesMut;
 use redoubt_tests::Dice;
 use std::sync::Arc;
 
-/// How leaves of an answer are understood.
+/// How to interpret the leaves of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
     /// One value.
     Value,
-    /// All values are equal; there are so many of them.
+    /// This number of equal values, or any number if it is 0.
     Equal(usize),
-    /// Fields and their equal values.
+    /// Fields with equal values.
     Pairs,
-    /// The newest first, each one more than the next.
+    /// Consecutive versions, the newest first.
     Descending,
     /// A member, or none.
     Member,
     /// A member and its score, or nothing.
     Scored,
-    /// Entries, the newest last, each one more than the one before.
+    /// Stream entries with consecutive versions, the newest last.
     Entries,
     /// The newest entry.
     LastEntry,
-    /// How many there are.
+    /// The number of elements.
     Len,
-    /// Whether there is one.
+    /// Whether the key exists.
     Exists,
-    /// The name of its type.
+    /// The name of the key's type.
     Type,
-    /// When it ends.
+    /// The key's expiry time.
     EndsAt,
-    /// How long it lives.
+    /// The key's remaining time to live.
     LivesFor,
     /// Names of keys, or none.
     Names,
-    /// A value that a list of patterns leads to; nothing at all when there is no list yet.
+    /// The value that `SORT_RO … GET` finds through the register's list. The reply is empty until that list exists.
     Sorted,
 }
 
-/// A part of an answer.
+/// The part of a reply that belongs to one register.
 #[derive(Debug)]
 struct Part {
     slot: Arc<Slot>,
     how: How,
-    /// How many leaves it has; `None` when they are all that are left.
+    /// The number of its leaves, or `None` for all remaining leaves.
     leaves: Option<usize>,
-    /// The floor before it was asked.
+    /// The floor before the read was sent.
     low: u64,
 }
 
 /// A read that was sent.
 #[derive(Debug)]
 pub struct Ask {
-    /// Answers to what came with it, before the one that shows something.
+    /// The number of replies to helper commands before the reply that shows the registers.
     pub before: usize,
-    /// And behind it.
+    /// The number of such replies after it.
     pub behind: usize,
     parts: Vec<Part>,
     text: String,
 }
 
-/// What an answer shows of one register, and the floor before it was asked.
+/// A reply's claim about one register, and the floor before the read was sent.
 pub struct Shown {
     pub slot: Arc<Slot>,
     pub claim: Claim,
@@ -76,11 +76,11 @@ const ALL: &str = "return redis.call('HGETALL', KEYS[1])";
 const MANY: &str =
     "return {redis.call('GET', KEYS[1]), redis.call('HGET', KEYS[3], 'f'), redis.call('GET', KEYS[2])}";
 
-/// Sends reads, and keeps what they ask.
+/// A builder that encodes reads and records them.
 pub struct Asking<'a> {
-    /// Where commands go.
+    /// The buffer for the encoded commands.
     pub out: &'a mut BytesMut,
-    /// What was asked, in order.
+    /// The reads so far, in order.
     pub asks: &'a mut Vec<Ask>,
 }
 
@@ -111,7 +111,7 @@ impl Asking<'_> {
         });
     }
 
-    /// Several commands in a transaction that show one register, or several.
+    /// Adds a transaction that reads one or several registers.
     fn transaction(&mut self, commands: &[&[&str]], parts: Vec<Part>) {
         put(&["MULTI"], self.out);
         for args in commands {
@@ -127,7 +127,7 @@ impl Asking<'_> {
         });
     }
 
-    /// Reads some registers at once: of those that have one value.
+    /// Reads several single-value registers atomically.
     pub fn together(&mut self, slots: &[Arc<Slot>], in_transaction: bool) {
         let keys: Vec<String> = slots.iter().map(|slot| slot.key("k")).collect();
         let part = |slot: &Arc<Slot>| Part {
@@ -153,12 +153,12 @@ impl Asking<'_> {
         });
     }
 
-    /// Reads one register in one of the ways that there are.
+    /// Reads one register in a randomly chosen way.
     pub fn read(&mut self, slot: &Arc<Slot>, dice: &mut Dice) {
         let k = &*slot.key("k");
         match (slot.shape, dice.roll(8)) {
             (Shape::Many, way) => self.many(slot, way),
-            // What is there for a moment only: it was there, if it is.
+            // These keys expire almost at once, so only listeners observe them.
             (Shape::Note, _) => {}
             (_, 0) => self.ask(slot, How::Exists, &["EXISTS", k]),
             (_, 1) if dice.roll(4) == 0 => self.ask(slot, How::Type, &["TYPE", k]),
@@ -210,7 +210,7 @@ impl Asking<'_> {
         }
     }
 
-    /// Reads one register by a command that names its key, and needs nothing of its connection; if there is one.
+    /// Reads one register with a command that names its key and needs no connection state. Does nothing if the shape has no such command.
     pub fn plainly(&mut self, slot: &Arc<Slot>) {
         let k = &*slot.key("k");
         match slot.shape {
@@ -234,7 +234,7 @@ impl Asking<'_> {
             0 => self.ask(slot, How::Value, &["GET", b]),
             1 => self.ask(slot, How::Value, &["HGET", h, "f"]),
             2 => self.ask(slot, How::Equal(2), &["MGET", b, a]),
-            // A script's answer ends at its first nil.
+            // A script's reply ends at its first nil.
             3 => self.ask(slot, How::Equal(3), &["EVAL_RO", MANY, "3", a, b, h]),
             _ => {
                 let part = Part {
@@ -254,17 +254,17 @@ fn number(leaf: Option<&[u8]>) -> Result<u64, String> {
     text.parse().map_err(|_| format!("{text:?} is no version"))
 }
 
-/// The version of an entry's id.
+/// Returns the version in a stream entry's id.
 pub fn of_entry(leaf: Option<&[u8]>) -> Result<u64, String> {
     let text = leaf.and_then(|leaf| leaf.strip_suffix(b"-1"));
     number(text)
 }
 
 impl Ask {
-    /// What the answer shows of each register.
+    /// Returns the reply's claim about each register.
     ///
     /// # Errors
-    /// When it shows what never was.
+    /// When the reply shows a state that never existed.
     pub fn shown(&self, answer: &Answer) -> Result<Vec<Shown>, String> {
         let (mut at, mut all) = (0, Vec::with_capacity(self.parts.len()));
         for part in &self.parts {
@@ -294,7 +294,7 @@ impl std::fmt::Display for Ask {
     }
 }
 
-/// What the leaves from `at` to `end` show.
+/// Returns the claim that the leaves from `at` to `end` make.
 fn claim(how: How, answer: &Answer, at: usize, end: usize) -> Result<Option<Claim>, String> {
     let len = end - at;
     let leaf = |n: usize| if n < len { answer.leaf(at + n) } else { None };
@@ -303,7 +303,7 @@ fn claim(how: How, answer: &Answer, at: usize, end: usize) -> Result<Option<Clai
     let there = |yes: bool| if yes { Claim::Present } else { Claim::Absent };
     let found = match how {
         How::Equal(wanted) => {
-            // Lua ends an answer at its first nil.
+            // Lua ends a reply at its first nil.
             if len != wanted && wanted > 0 && leaf(0).is_some() {
                 return torn();
             }
@@ -317,9 +317,9 @@ fn claim(how: How, answer: &Answer, at: usize, end: usize) -> Result<Option<Clai
         }
         How::Value | How::Sorted | How::Member if len > 1 => return Err("it has several values".to_owned()),
         How::Sorted if len == 0 => return Ok(None),
-        // GETRANGE of no key is empty, and SMEMBERS has nothing.
+        // For a missing key, GETRANGE returns an empty string and SMEMBERS returns no element.
         How::Member if leaf(0).is_none_or(<[u8]>::is_empty) => Claim::Absent,
-        // RANDOMKEY tells a name.
+        // RANDOMKEY returns a key name.
         How::Member if leaf(0).is_some_and(|name| name.starts_with(b"hunt:")) => Claim::Present,
         How::Value | How::Sorted | How::Member => match leaf(0) {
             Some(value) => is(Some(value))?,
@@ -339,7 +339,7 @@ fn claim(how: How, answer: &Answer, at: usize, end: usize) -> Result<Option<Clai
                     return torn();
                 }
             }
-            // Down to the first since it was last empty.
+            // The list must hold every version since it was last empty.
             if newest % 8 != len as u64 {
                 return torn();
             }

@@ -1,17 +1,17 @@
-//! What registers are made of: which commands make a version, and what a version looks like. Pure.
+//! Defines the kinds of register: the commands that write each version, and how each version looks. Pure.
 //!
-//! Each version is one command, script or transaction on the register's keys, and leaves one group in the journal; so the
-//! journal's n-th group of a register *is* its version n, and bears the number wherever the command has a place for it.
+//! Each version is one command, script or transaction on the register's keys, and adds one transaction to the journal. So the journal's nth
+//! transaction on a register is its version n. It contains that number if the command has a place for it.
 
 use super::board::Slot;
 use super::wire::put;
 use bytes::BytesMut;
 
-/// Later than any run, in milliseconds since 1970: times to live count from here.
+/// A time later than any run, in milliseconds since 1970. Expiry times count from here.
 pub const FAR: u64 = 4_000_000_000_000;
-/// Versions after which every shape looks as it did, at most.
+/// The longest period, in versions, after which a shape's pattern repeats.
 pub const PERIOD_MAX: u64 = 48;
-/// How long a key lives that is to end by time.
+/// The time to live of a key that must expire.
 const LIFE_MS: &str = "25";
 /// How long a key lives that must outlast the hunt: readers come back to old registers until its end.
 const LONG_LIFE_SECONDS: &str = "31536000";
@@ -19,49 +19,49 @@ const LONG_LIFE_SECONDS: &str = "31536000";
 /// A kind of register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// A string that is set, renamed, copied, deleted and expires.
+    /// A string that is set, renamed, copied and deleted, and that expires.
     Text,
     /// Two fields that are always equal.
     Hash,
-    /// The newest number first, those since it was last empty behind it.
+    /// A list of the versions since it was last empty, the newest first.
     List,
     /// One member, or none.
     Set,
     /// One member's score.
     Sorted,
-    /// The last three entries, by number.
+    /// A stream of the last three versions.
     Stream,
     /// A counter.
     Count,
-    /// A time to live.
+    /// An expiry time.
     Deadline,
-    /// Three keys that are written at once; each write is published.
+    /// Three keys that are written atomically. Most writes also publish a message.
     Many,
-    /// A key in a database of its own that is flushed.
+    /// A key in its own database, which is flushed.
     Flush,
     /// A key in a database that is swapped with another.
     Swap,
-    /// A key that comes from another database.
+    /// A key that is moved or copied from another database.
     Away,
-    /// A key per version that expires; whoever listens is notified.
+    /// One expiring key per version, for keyspace notifications.
     Note,
 }
 
-/// What a read shows of a register.
+/// The state of a register that a read shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// This very version.
+    /// Exactly this version.
     Is(u64),
-    /// There is no key.
+    /// The key does not exist.
     Absent,
-    /// There is one.
+    /// The key exists.
     Present,
-    /// It has so many elements.
+    /// The key has this number of elements.
     Len(u64),
 }
 
 impl Shape {
-    /// How many databases a register has for itself.
+    /// Returns how many databases a register needs for itself.
     pub fn databases(self) -> u64 {
         match self {
             Shape::Flush => 1,
@@ -70,12 +70,12 @@ impl Shape {
         }
     }
 
-    /// Whether version `n` ends by time, in the next version that nobody writes.
+    /// Whether version `n` expires. Its expiry counts as the next version, which no client writes.
     pub fn expires(self, n: u64) -> bool {
         self == Shape::Text && n % 48 == 6
     }
 
-    /// Whether version `n` is that there is no key.
+    /// Whether the key is absent in version `n`.
     pub fn is_absent(self, n: u64) -> bool {
         if n == 0 {
             return true;
@@ -102,7 +102,7 @@ impl Shape {
         }
     }
 
-    /// Whether version `n` looks like this.
+    /// Whether version `n` matches `claim`.
     pub fn fits(self, claim: Claim, n: u64) -> bool {
         match claim {
             Claim::Is(v) => v == n && !self.is_absent(n),
@@ -112,7 +112,7 @@ impl Shape {
         }
     }
 
-    /// What bears the number in the journal's group of version `n`, if something does.
+    /// Returns the argument that identifies version `n` in the journal's transaction, if there is one.
     pub fn token(self, n: u64) -> Option<String> {
         match self {
             Shape::Count => None,
@@ -123,7 +123,7 @@ impl Shape {
     }
 }
 
-/// Collects commands, and how many answers they have.
+/// A buffer of commands, with the number of their replies.
 struct Commands<'a> {
     out: &'a mut BytesMut,
     answers: usize,
@@ -145,13 +145,13 @@ const MANY: &str = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('HSET', KEYS[
                     return redis.call('SET', KEYS[2], ARGV[1])";
 
 impl Slot {
-    /// What is sent once, before the first version. Returns how many answers there are to it.
+    /// Encodes the setup that precedes the first version. Returns the number of replies.
     pub fn prepare(&self, out: &mut BytesMut) -> usize {
         put(&["RPUSH", &self.key("s"), &self.id.to_string()], out);
         1
     }
 
-    /// What makes version `n` of the one before. Returns how many answers there are to it.
+    /// Encodes the commands that turn the previous version into version `n`. Returns the number of replies.
     pub fn write(&self, n: u64, out: &mut BytesMut) -> usize {
         let (k, t, v) = (&*self.key("k"), &*self.key("t"), &*n.to_string());
         let mut c = Commands { out, answers: 0 };

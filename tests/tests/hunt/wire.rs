@@ -1,33 +1,32 @@
-//! A connection that sends many commands at once, and the answers as the leaves of their trees: what a read shows is in
-//! those, whatever the nesting.
+//! A pipelining connection. It flattens each reply to the leaves of its tree, because the checks don't depend on the nesting.
 
 use bytes::{Buf, BytesMut};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A proxy answers or closes within its release deadline; far longer than that is never.
+/// A timeout that means "never". A proxy answers or closes within its much shorter release deadline.
 const NEVER: Duration = Duration::from_secs(90);
 
-/// One answer or push.
+/// One reply or push.
 #[derive(Debug, Default)]
 pub struct Answer {
-    /// Contents of its leaves, `None` for nulls.
+    /// The byte range of each leaf, or `None` for a null.
     leaves: Vec<Option<(usize, usize)>>,
     bytes: BytesMut,
-    /// The type of the whole.
+    /// The type byte of the whole reply.
     pub kind: u8,
-    /// The first error in it.
+    /// The first error in the reply.
     pub error: Option<String>,
 }
 
 impl Answer {
-    /// How many leaves it has.
+    /// Returns the number of leaves.
     pub fn len(&self) -> usize {
         self.leaves.len()
     }
 
-    /// The content of leaf `n`; `None` for a null.
+    /// Returns the content of leaf `n`, or `None` for a null.
     ///
     /// # Panics
     /// When there is no such leaf.
@@ -35,7 +34,7 @@ impl Answer {
         self.leaves[n].map(|(start, end)| &self.bytes[start..end])
     }
 
-    /// For people.
+    /// Formats the reply for display.
     pub fn show(&self) -> String {
         let leaves = (0..self.len()).map(|n| match self.leaf(n) {
             Some(bytes) => bytes.escape_ascii().to_string(),
@@ -44,7 +43,7 @@ impl Answer {
         format!("{}[{}]", self.kind as char, leaves.collect::<Vec<_>>().join(", "))
     }
 
-    /// Takes the first answer of `input`, if all of it is there.
+    /// Moves the first reply out of `input`. Returns false if it is incomplete.
     fn take(&mut self, input: &mut BytesMut) -> bool {
         self.leaves.clear();
         self.error = None;
@@ -91,7 +90,7 @@ impl Answer {
     }
 }
 
-/// A connection was closed.
+/// The error for a closed connection.
 #[derive(Debug)]
 pub struct Closed;
 
@@ -126,14 +125,14 @@ impl Line {
         Ok(())
     }
 
-    /// Fills in the next answer, which must come or the connection be closed.
+    /// Reads the next reply into `answer`. The proxy must send it or close the connection in time.
     pub async fn answer(&mut self, answer: &mut Answer) -> Result<(), Closed> {
         tokio::time::timeout(NEVER, self.next(answer))
             .await
             .expect("the proxy answers or closes")
     }
 
-    /// Fills in the next answer or push, whenever it comes. Cancel-safe.
+    /// Reads the next reply or push into `answer`, without a timeout. Cancel-safe.
     pub async fn next(&mut self, answer: &mut Answer) -> Result<(), Closed> {
         while !answer.take(&mut self.input) {
             self.input.reserve(16 * 1024);
@@ -146,7 +145,7 @@ impl Line {
     }
 }
 
-/// Adds a command as it is sent.
+/// Encodes a command and appends it to `to`.
 pub fn put(args: &[&str], to: &mut BytesMut) {
     let args: Vec<&[u8]> = args.iter().map(|a| a.as_bytes()).collect();
     redoubt_resp::stream::encode_command(&args, to);

@@ -1,4 +1,4 @@
-//! Journals and their copies come and go, and a new one is never mistaken for its predecessor.
+//! Journals and their copies are created and deleted, and a new one is never mistaken for its predecessor.
 
 use super::ledger::payload;
 use super::load::{append, new_writer};
@@ -20,7 +20,7 @@ async fn assert_every_node_holds(nodes: &NodeSet, journal: &str, sequences: &[u6
     }
 }
 
-/// Sends each node an append that is right in everything but its cluster id.
+/// Sends each node an append that is valid except for its cluster id, and asserts that it is refused.
 async fn assert_appends_are_refused(nodes: &NodeSet, journal: &str, cluster: ClusterId) {
     let (now, bytes) = (
         nodes.client(journal).describe(SOON).await.unwrap(),

@@ -14,7 +14,7 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
     standby.serves().await;
 
     for journal in ["order", "default"] {
-        // This journal's writer is of an earlier release, and had the address where `orders` serves now.
+        // This journal's writer runs an earlier release, and had the address where `orders` now serves.
         let (address, holder) = (format!("127.0.0.1:{}", serving.port), HolderId::new(1).unwrap());
         let writer = nodes.client(journal);
         let grant = writer

@@ -161,7 +161,7 @@ impl Trial {
         all.insert(0, "default".to_owned());
         let (with_cells, plain) = all.split_at(2 + all.len() / 100);
         let cells = join_all(with_cells.iter().map(|journal| CellLoad::start(&nodes, journal))).await;
-        // Half of the writers repeat an unanswered write. The others abandon it, so a tail that saw it too early is found out.
+        // Half of the writers retry an unanswered write. The others abandon it, which exposes a tail that saw it too early.
         let patiences = [Duration::MAX, Duration::from_secs(1)].into_iter().cycle();
         let pause = Duration::from_millis(50 + 4 * journals);
         let start = |(journal, patience): (&String, _)| {
@@ -216,7 +216,7 @@ impl Trial {
         }
     }
 
-    /// Wipes a node and replaces it. The first command is killed on its way, and so is one of the nodes.
+    /// Wipes a node and replaces it. The first command is killed while it runs, and so is one of the nodes.
     async fn replace(&mut self, node: usize, moves: bool) {
         join_all(self.cells.iter().map(|cell| cell.compact(&self.nodes))).await;
         self.nodes.kill(node).await;

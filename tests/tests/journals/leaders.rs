@@ -1,4 +1,4 @@
-//! Where named journals are led, and what they do and cost while idle.
+//! Tests which nodes lead the named journals, and the activity and cost of idle journals.
 
 use super::load::{Load, Pace, append, new_writer};
 use super::{SMALL, SOON, names};
@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use redoubt_tests::{NodeSet, Scrape, Usage, eventually};
 use std::time::Duration;
 
-/// Many election timeouts: a journal that mistook rest for a dead leader would have held an election.
+/// Many election timeouts. A journal that mistook idleness for a dead leader would hold an election in this time.
 const REST: Duration = Duration::from_secs(6);
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn idle_journals_hold_no_threads_and_no_open_files() {
     })
     .await;
 
-    // A journal that has given up its files takes a write again.
+    // A journal that has closed its files accepts a write again.
     for journal in &journals {
         append(&mut new_writer(&nodes.client(journal)).await, journal, 1)
             .await

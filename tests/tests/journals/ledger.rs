@@ -1,7 +1,7 @@
-//! Compares what a journal holds with what its writer and its reader were told. Pure.
+//! Compares a journal's content with the writer's acknowledgements and the reader's bytes. Pure.
 //!
-//! Every write is `SET JOURNAL "JOURNAL#SEQUENCE#padding"`. A writer never uses a sequence number twice. It may give up on a
-//! write, so the stream may lack numbers that were not acknowledged.
+//! Every write is `SET JOURNAL "JOURNAL#SEQUENCE#padding"`. A writer never uses a sequence number twice. It may give up on a write, so the
+//! stream may lack numbers that were not acknowledged.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::stream::encode_command;
@@ -51,7 +51,7 @@ impl Ledger {
     }
 }
 
-/// The sequence number of the first command and the bytes after it, if that command is a [`payload`] of `journal`.
+/// Returns the first command's sequence number and the bytes after it, if that command is a [`payload`] of `journal`.
 fn split_write<'a>(journal: &str, stream: &'a [u8]) -> Option<(u64, &'a [u8])> {
     let mut fields = stream.splitn(3, |byte| *byte == b'#').skip(1);
     let sequence = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;

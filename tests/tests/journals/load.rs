@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Writes that a writer sends before it waits for their answers.
+/// The number of writes that a writer sends before it waits for their responses.
 const BURST: u64 = 2;
 
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ pub(super) struct Pace {
     /// The time between two bursts.
     pub(super) pause: Duration,
     pub(super) padding_bytes: usize,
-    /// After this long without an answer, the writer gives up on its burst and takes a new epoch.
+    /// After this long without a response, the writer gives up on its burst and takes a new epoch.
     pub(super) patience: Duration,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// The journal must be empty.
+    /// Starts the writer and the tail. The journal must be empty.
     pub(super) fn start(nodes: &NodeSet, journal: &str, pace: Pace) -> Load {
         let (client, ledger) = (nodes.client(journal), Arc::default());
         let tasks = [
@@ -139,7 +139,7 @@ pub(super) async fn new_writer(client: &Client) -> Appender {
     })
 }
 
-/// Appends one write and waits for the answer.
+/// Appends one write and waits for the response.
 pub(super) async fn append(
     writer: &mut Appender,
     journal: &str,

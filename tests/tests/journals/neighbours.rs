@@ -1,4 +1,4 @@
-//! A journal in trouble holds up no other.
+//! A journal in trouble delays no other journal.
 
 use super::load::{Load, Pace};
 use super::{SMALL, SOON};
@@ -25,7 +25,7 @@ impl Bystander {
         }
     }
 
-    /// New writes are acknowledged, and every node delivers them on its original stream.
+    /// Asserts that new writes are acknowledged, and that every node delivers them on its original stream.
     async fn assert_undisturbed(&mut self, nodes: &NodeSet) {
         self.load.progress().await;
         let end = nodes
@@ -86,7 +86,7 @@ async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64
     eventually("a journal at its quota", SOON, || async {
         let before = flood.acknowledged();
         let written = (before * Pace::FLOOD.padding_bytes) as u64;
-        // The append that reaches the quota is still taken.
+        // The append that reaches the quota is still accepted.
         assert!(
             written < quota_bytes + Pace::FLOOD.padding_bytes as u64,
             "{written} bytes passed a quota of {quota_bytes}"

@@ -9,7 +9,7 @@ use redoubt_tests::{DevCluster, Options, Program, certificate, eventually, try_c
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// A new reader's connection, if the node admits it.
+/// Connects as a new reader. Fails if the node refuses it.
 async fn reader(address: &str) -> Result<JournalClient<Channel>, Status> {
     let mut client = JournalClient::connect(format!("http://{address}")).await.unwrap();
     client.list_bases(ListBasesRequest::default()).await?;

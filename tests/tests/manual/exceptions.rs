@@ -29,7 +29,7 @@ impl Exception {
     }
 }
 
-/// The commands of `page` that have no exception.
+/// Returns the commands of `page` that have no exception.
 pub(super) fn commands_to_run(page: &Page) -> Vec<&String> {
     let exceptions = Exception::all();
     let commands = page.commands.iter();
@@ -38,7 +38,7 @@ pub(super) fn commands_to_run(page: &Page) -> Vec<&String> {
         .collect()
 }
 
-/// Each exception covers a command, and a test that is said to run a page does name that page.
+/// Asserts that each exception covers a command, and that a test which is listed as running a page names that page.
 pub(super) fn assert_all_apply(pages: &[Page]) {
     for exception in Exception::all() {
         let Exception { page, prefix, reason } = &exception;

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-/// The root of the repository.
+/// Returns the root of the repository.
 pub(super) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
@@ -29,7 +29,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// The README and all of docs/.
+    /// Reads the README and all of docs/.
     pub(super) fn all() -> Vec<Page> {
         let docs = fs::read_dir(root().join("docs")).unwrap();
         docs.map(|entry| format!("docs/{}", entry.unwrap().file_name().to_string_lossy()))

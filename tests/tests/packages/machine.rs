@@ -1,5 +1,5 @@
-//! A machine of its own for a Debian system: processes, network, mounts and control groups that nobody else sees, and systemd as its
-//! first process. Needs root, as a service manager does.
+//! Boots a Debian system with private processes, network, mounts and control groups, and with systemd as its first process. Needs root, as
+//! a service manager does.
 
 use redoubt_tests::eventually;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 /// How long a system may take to start on a busy machine.
 const BOOT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Makes a control group for the machine, and the machine in it. $0 is its root, $1 the group's name.
+/// A script that creates a control group and starts the machine in it. $0 is the machine's root, and $1 is the group's name.
 const OUTSIDE: &str = r#"
 set -e
 mount -t cgroup2 cgroup2 "$0/mnt"
@@ -49,7 +49,7 @@ rmdir old
 exec env -i container=redoubt PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --log-target=journal --unit=multi-user.target
 "#;
 
-/// What `make` has put into the target directory.
+/// Returns the path of a file that `make` has put into the target directory.
 pub(crate) fn made(name: &str, by: &str) -> PathBuf {
     let exe = std::env::current_exe().unwrap();
     let found = exe.ancestors().map(|dir| dir.join(name)).find(|p| p.exists());
@@ -67,26 +67,26 @@ impl System {
             .args([root.path(), Path::new("--file"), &made("debian.tar", "debian")])
             .status();
         assert!(unpacked.unwrap().success());
-        // A machine has nothing to fetch, and knows no name server.
+        // A machine downloads nothing and has no name server.
         for file in ["etc/apt/sources.list", "etc/resolv.conf"] {
             std::fs::write(root.path().join(file), "").unwrap();
         }
-        // The kernel is shared: its settings are not the machine's to change.
+        // The kernel is shared, so the machine must not change its settings.
         let sysctl = root.path().join("etc/systemd/system/systemd-sysctl.service");
         std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
         System(Rc::new(root))
     }
 
-    /// Where to put a file that all machines shall have, before the first one boots.
+    /// Returns the path for a file that all machines should have. Write it before the first machine boots.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.0.path().join(path.trim_start_matches('/'))
     }
 }
 
-/// A running machine. It is gone with its handle.
+/// A running machine. Dropping the handle destroys it.
 pub(crate) struct Machine {
     outside: Child,
-    /// systemd, as this machine sees it.
+    /// The process id of the machine's systemd, as the test sees it.
     first: u32,
     _system: Rc<TempDir>,
 }
@@ -151,7 +151,7 @@ impl Machine {
         command
     }
 
-    /// Runs a shell's line on it; returns whether it succeeded, and all that it said.
+    /// Runs a shell line on the machine. Returns whether it succeeded, and all its output.
     pub(crate) fn attempt(&self, line: &str) -> (bool, String) {
         let output = self.command(&format!("cd; {{ {line}\n}} 2>&1")).output().unwrap();
         (
@@ -160,7 +160,7 @@ impl Machine {
         )
     }
 
-    /// Runs a shell's line on it; returns what it said.
+    /// Runs a shell line on the machine and returns its output.
     ///
     /// # Panics
     /// When it fails.
@@ -170,7 +170,7 @@ impl Machine {
         said
     }
 
-    /// Runs a line that changes nothing, or the same each time, until it prints `wanted`.
+    /// Repeats an idempotent shell line until it prints `wanted`.
     pub(crate) async fn until(&self, line: &str, wanted: &str) {
         eventually(&format!("{wanted:?} from {line}"), super::SOON, || async {
             let said = self.attempt(line).1;
@@ -179,17 +179,17 @@ impl Machine {
         .await;
     }
 
-    /// The id of its first process, which names its namespaces.
+    /// Returns the id of the machine's first process, which identifies its namespaces.
     pub(crate) fn pid(&self) -> u32 {
         self.first
     }
 
-    /// Writes a file of it.
+    /// Writes a file on the machine.
     pub(crate) fn write(&self, path: &str, content: &str) {
         std::fs::write(self.path(path), content).unwrap();
     }
 
-    /// Where this machine sees a file of it.
+    /// Returns the path by which the test reaches a file of the machine.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         Path::new(&format!("/proc/{}/root", self.first)).join(path.trim_start_matches('/'))
     }
@@ -204,7 +204,7 @@ impl Drop for Machine {
                     .1
             );
         }
-        // With the first process, all others end. What has made the machine then removes its control group.
+        // Killing the first process ends all others. The outer script then removes the control group.
         if let Some(first) = rustix::process::Pid::from_raw(self.first as i32) {
             let _ = rustix::process::kill_process(first, rustix::process::Signal::KILL);
         } else {
@@ -214,7 +214,7 @@ impl Drop for Machine {
     }
 }
 
-/// The first process called `name` below the process `of`.
+/// Returns the first descendant of the process `of` that is called `name`.
 fn descendant(of: u32, name: &str) -> Option<u32> {
     let children = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children")).ok()?;
     children

@@ -1,4 +1,5 @@
-//! The commands of a page in docs/. A test takes them out heading by heading, and fails when the page has one that it does not expect.
+//! Reads the commands of a page in docs/. A test takes them heading by heading, and fails if the page has a command that it does not
+//! expect.
 
 use super::machine::Machine;
 use super::repository;
@@ -58,7 +59,7 @@ impl Page {
 }
 
 impl Block {
-    /// The block with a value of the reader's own in the place of an example.
+    /// Returns the block with `example` replaced by the reader's own value.
     pub(crate) fn with(&self, example: &str, own: &str) -> Block {
         assert!(self.text.contains(example), "no {example:?} in {}", self.text);
         Block {
@@ -67,7 +68,7 @@ impl Block {
         }
     }
 
-    /// Runs the block once, and returns what it printed. Every command must succeed. Exported variables last, as in a shell that stays open.
+    /// Runs the block once, and returns its output. Every command must succeed. Exported variables persist, as in a shell that stays open.
     pub(crate) fn run(&self, machine: &Machine) -> String {
         machine.run(&format!(
             "set -eo pipefail; touch ~/.exported; . ~/.exported\n{}\nexport -p > ~/.exported",
@@ -75,7 +76,7 @@ impl Block {
         ))
     }
 
-    /// Says why the block is not run. It must hold these commands and no others.
+    /// Records why the block is not run. The block must hold exactly `commands`.
     pub(crate) fn not_run(&self, commands: &[&str], reason: &str) {
         let lines: Vec<_> = self.text.lines().collect();
         assert_eq!(

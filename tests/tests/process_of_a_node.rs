@@ -1,4 +1,4 @@
-//! What a process has to bear: signals, directories of others, connections that say nothing, and no file left.
+//! A node's process copes with signals, unusable directories, silent connections and a lack of file descriptors.
 
 use redoubt_tests::{Program, eventually, free_address};
 use rustix::process::Signal;
@@ -36,7 +36,7 @@ async fn a_directory_in_use_or_out_of_reach_is_called_that() {
     );
     first.stop().await;
 
-    // Below a file no directory can be made, whoever asks.
+    // No user, not even root, can create a directory below a file.
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();
     let log = file.join("data").with_extension("n2.log");
@@ -62,7 +62,7 @@ async fn sighup_ends_nobody() {
     let replay = Program::start("redoubt-replay", &args, &dir.path().join("replay.log"));
     for program in [&node, &replay] {
         eventually("a word about SIGHUP", SOON, || async {
-            // One that does not handle signals yet is ended by it.
+            // SIGHUP would kill a program that has not installed its handler yet.
             match program.log().is_empty() {
                 true => return Err(String::new()),
                 false => program.signal(Signal::HUP),
@@ -87,7 +87,7 @@ async fn a_connection_that_never_begins_is_closed() {
     let mut silent = listens(&address).await;
     let mut half = listens(&address).await;
     half.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
-    // One that begins and is dead from then on.
+    // This connection starts correctly and then goes silent.
     let mut dead = listens(&address).await;
     let settings = b"\0\0\0\x04\0\0\0\0\0";
     dead.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat())
@@ -112,7 +112,7 @@ async fn a_node_without_a_file_left_waits_and_goes_on() {
     let address = free_address();
     let data = dir.path().join("data").to_string_lossy().into_owned();
     let log = dir.path().join("n1.log");
-    // Both limits: the node raises the one up to the other.
+    // Set both limits, because the node raises the soft limit to the hard one.
     let journal = format!("ulimit -n 64; exec \"$0\" --name n1 --listen {address} --dir {data}",);
     let binary = std::env::var_os("REDOUBT_BIN_DIR").map_or_else(
         || {
@@ -166,7 +166,7 @@ async fn a_node_without_a_file_left_waits_and_goes_on() {
     node.kill().await.unwrap();
 }
 
-/// What a process has used of the processors, in ticks.
+/// Returns a process's CPU time in ticks.
 fn cpu_ticks(pid: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let behind_name = stat.rsplit_once(')').unwrap().1;

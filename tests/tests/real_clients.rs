@@ -1,23 +1,22 @@
-//! Client libraries as people use them work through the proxy as they do with Redis, and lose nothing when the proxy or
-//! the journal's leader is killed: the programs in `tests/clients/` check their answers themselves, and what they left
-//! behind is looked at here, in a server that was rebuilt from the journal alone.
+//! Real client libraries work through the proxy as they do with Redis, and lose nothing when the proxy or the journal's leader is killed.
+//! The programs in `tests/clients/` check their own replies. These tests then check their data in a server rebuilt from the journal alone.
 
 use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, connect, wait_equal};
 use std::time::Duration;
 
 /// How long a client program may be silent.
 const SILENCE: Duration = Duration::from_secs(60);
-/// How long 1,000 jobs may take after the last kill, on a machine that has other things to do.
+/// How long 1,000 jobs may take after the last kill, on a busy machine.
 const WORK: Duration = Duration::from_secs(150);
 
-/// All that was written through the proxy is in the journal, and nothing else.
+/// Asserts that the journal holds exactly the master's data.
 async fn assert_journal_holds_what_the_master_does(cluster: &DevCluster) {
     let rebuilt = cluster.rebuilt().await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut rebuilt.connect().await).await;
 }
 
-/// Runs a program that tours a library. At `writing` the proxy is killed and started again.
+/// Runs a program that exercises a library. When it prints `writing`, the proxy is killed and restarted.
 async fn tour(cluster: &DevCluster, program: &str, args: &[&str], parts: &[&str]) {
     let port = cluster.port("proxy-1").to_string();
     let mut tour = ClientProgram::start(program, &[&[port.as_str()], args].concat());
@@ -94,8 +93,7 @@ async fn node_redis_is_served_as_by_redis() {
     cluster.down().await;
 }
 
-/// What a program that ran 1,000 jobs through a queue says at its end: how many were completed, how many were run again
-/// although they had been run, and how many errors it met.
+/// Waits until a queue program has completed its 1,000 jobs. Returns how many jobs it ran twice, and how many errors it got.
 async fn all_done(program: ClientProgram) -> (u64, u64) {
     let said = program.end(WORK).await;
     let [done, again, errors] = said.as_slice() else {
@@ -121,7 +119,7 @@ async fn kill_leaders(cluster: &DevCluster, work: &mut ClientProgram) {
     }
 }
 
-/// The members of a sorted set in a server that was rebuilt from the journal alone.
+/// Returns the members of a sorted set in a server rebuilt from the journal alone.
 async fn members_in_the_journal(cluster: &DevCluster, key: &str) -> Vec<String> {
     let rebuilt = cluster.rebuilt().await;
     let mut ask = redis::cmd("ZRANGE");
@@ -143,7 +141,7 @@ async fn bullmq_loses_no_job_when_the_journals_leader_is_killed() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut work = ClientProgram::start("bullmq.cjs", &[&cluster.port("proxy-1").to_string(), "30000"]);
     kill_leaders(&cluster, &mut work).await;
-    // The outage is a pause: no connection is lost, so nothing is done twice.
+    // The outage only delays replies. No connection is lost, so no job runs twice.
     assert_eq!(all_done(work).await, (0, 0));
     assert_eq!(
         members_in_the_journal(&cluster, "bull:work:completed").await,
@@ -177,7 +175,7 @@ async fn bullmq_loses_no_job_when_almost_everything_is_killed() {
         let mut kill = |name: &str| killed.push((name.to_owned(), cluster.kill(name)));
         kill(&leader);
         kill(&follower.expect("another node").name);
-        // The master goes on, and its journal takes nothing: what it does now is in its memory and its proxy's alone.
+        // The master continues without a quorum, so its new writes exist only in its memory and the proxy's.
         tokio::time::sleep(Duration::from_millis(500)).await;
         kill("master-1");
         kill("proxy-1");

@@ -1,5 +1,5 @@
-//! Most of the journal's nodes are lost for good: one that is left becomes a cluster again, with all that was acknowledged while it was
-//! there, and whatever comes back of the others changes nothing.
+//! Most of the journal's nodes are lost permanently. A surviving node becomes a new cluster, with every write that was acknowledged while
+//! it took part. Lost nodes that return do not affect that cluster.
 
 use crate::membership::{Nodes, SOON, Writer, assert_holds, client_of};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
@@ -7,7 +7,7 @@ use redoubt_env::Env;
 use redoubt_tests::{eventually, redoubt};
 use redoubt_types::JournalName;
 
-/// `redoubt recover`; returns exit code, and all that it says.
+/// Runs `redoubt recover`. Returns the exit code and all output.
 async fn recover(nodes: &Nodes, names: &[&str], more: &[&str]) -> (i32, String) {
     let dirs: Vec<String> = names
         .iter()
@@ -48,7 +48,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
         code == 1 && said.contains("has more of what was acknowledged"),
         "{code}: {said}"
     );
-    // Nor is anybody known to be lost where something listens.
+    // A node does not count as lost while something listens at its address.
     let listener = std::net::TcpListener::bind(&first).unwrap();
     let (code, said) = recover(&nodes, &["n3"], &FORCE).await;
     assert!(
@@ -56,7 +56,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
         "{code}: {said}"
     );
     drop(listener);
-    // Who answers is not lost.
+    // A node that answers is not lost.
     nodes.start("n1", &first, &[]);
     eventually("n1", SOON, || async {
         client_of(std::slice::from_ref(&first)).identify(&first).await
@@ -79,7 +79,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
     nodes.are(&["n3"]).await;
     assert_holds(&last, &acked).await;
 
-    // A client of the old cluster is none of this one.
+    // The new cluster refuses a client of the old one.
     let config = ClientConfig {
         endpoints: vec![last.clone()],
         journal: JournalName::default(),
@@ -104,7 +104,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
     let writer = Writer::start(&nodes.endpoints()).await;
     writer.progress().await;
 
-    // The lost nodes were a majority: they elect a leader, and go on as what they were. Neither cluster disturbs the other.
+    // The lost nodes were a majority, so they elect a leader and continue as the old cluster. Neither cluster disturbs the other.
     nodes.start("n1", &first, &[]);
     nodes.start("n2", &second, &[]);
     let returned = client_of(&[first.clone(), second.clone()]);

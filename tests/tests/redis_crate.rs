@@ -1,5 +1,5 @@
-//! The `redis` crate works through the proxy as it does with Redis: connections that many tasks share, transactions,
-//! subscriptions and the pushes of RESP3, and a connection manager that outlives the proxy.
+//! The `redis` crate works through the proxy as it does with Redis. This covers connections that many tasks share, transactions,
+//! subscriptions, RESP3 pushes, and a connection manager that outlives the proxy.
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -18,7 +18,7 @@ fn client(port: u16, resp3: bool) -> Client {
     Client::open(format!("redis://127.0.0.1:{port}/{protocol}")).expect("an address")
 }
 
-/// 64 tasks share one connection, and each is answered what it asked.
+/// Checks that each of 64 tasks on one connection gets its own replies.
 async fn shared_by_many(conn: &MultiplexedConnection) {
     let tasks = (0..64).map(|n| {
         let mut conn = conn.clone();
@@ -42,7 +42,7 @@ async fn shared_by_many(conn: &MultiplexedConnection) {
     assert_eq!(conn.clone().get::<_, u64>("shared").await.unwrap(), 3200);
 }
 
-/// What the server and the proxy refuse are errors of their kinds, and cost nothing beside.
+/// Checks that refusals by the server and the proxy have the right error kinds, and leave the connection usable.
 async fn errors(conn: &mut MultiplexedConnection) {
     conn.set::<_, _, ()>("text", "x").await.unwrap();
     let wrong: RedisResult<u64> = conn.lpush("text", 1).await;
@@ -54,7 +54,7 @@ async fn errors(conn: &mut MultiplexedConnection) {
     assert_eq!(conn.get::<_, String>("text").await.unwrap(), "x");
 }
 
-/// Five connections add one, each to what it read: without WATCH some of it would be lost.
+/// Increments a counter from five connections with a read and a write. Without WATCH, some increments would be lost.
 async fn transactions(port: u16) {
     let one = async || {
         let mut conn = connect(port).await;
@@ -122,7 +122,7 @@ async fn scripts_and_streams(conn: &mut MultiplexedConnection) {
     assert_eq!(values, (0..50).collect::<Vec<_>>());
 }
 
-/// The next push of a kind.
+/// Returns the next push of a kind.
 async fn push(pushes: &mut UnboundedReceiver<PushInfo>, kind: PushKind) -> Vec<Value> {
     loop {
         let push = timeout(SOON, pushes.recv())
@@ -135,7 +135,7 @@ async fn push(pushes: &mut UnboundedReceiver<PushInfo>, kind: PushKind) -> Vec<V
     }
 }
 
-/// Subscriptions and invalidations as pushes between the answers of one connection.
+/// Checks that messages and invalidations arrive as pushes between the replies of one connection.
 async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
     let (sender, mut heard) = unbounded_channel();
     let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
@@ -169,7 +169,7 @@ async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
     assert!(matches!(map, Value::Map(_)), "{map:?}");
 }
 
-/// A manager finds the proxy again after it was killed, with its subscription, and what was acknowledged is there.
+/// Checks that a manager reconnects and resubscribes after the proxy is killed, and that acknowledged writes survive.
 async fn managed_through_a_kill(cluster: &DevCluster) {
     let port = cluster.port("proxy-1");
     let (sender, mut heard) = unbounded_channel();

@@ -1,4 +1,4 @@
-//! SIGHUP reloads what can be reloaded and names what can't, alike in all services.
+//! In all services, SIGHUP reloads the settings that can be reloaded, and logs those that need a restart.
 
 use crate::services::{LOCAL, SERVICES, SOON, Service, ask, certs, connect_from, get, logs};
 use redoubt_env::Env;
@@ -7,7 +7,7 @@ use redoubt_tests::{certificate, eventually, free_address};
 use rustix::process::Signal;
 use std::fs;
 
-/// Sends SIGHUP and returns what is logged from then until `last` appears.
+/// Sends SIGHUP, waits until `last` is logged, and returns the new log lines.
 async fn hang_up(service: &Service, last: &str) -> String {
     let before = service.program.log().len();
     service.program.signal(Signal::HUP);
@@ -18,7 +18,7 @@ async fn hang_up(service: &Service, last: &str) -> String {
     .await
 }
 
-/// Whether a bad request, which is logged at the level debug, shows in the log.
+/// Whether the service logs a bad request, which it does only at the level debug.
 async fn logs_debug(service: &Service) -> bool {
     let before = service.program.log().len();
     ask(&mut connect_from(LOCAL, &service.metrics).await, "?\r\n\r\n").await;

@@ -1,4 +1,4 @@
-//! Who gets a server's password, which certificates open a TLS port, and when a standby is offered to readers.
+//! Tests which peers get a server's password, which certificates open a TLS port, and when a standby is offered to readers.
 
 use crate::standby::{Standby, unserved};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
@@ -84,7 +84,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     assert_eq!(metrics.value(r#"redoubt_replay_unsafe{setting="listen"}"#), 1.0);
 }
 
-/// A certificate of the CA in `dir` with this organization.
+/// Signs a certificate for `organization` with the CA in `dir`.
 fn sign(dir: &Path, organization: &str) -> ClusterTls {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca-key.pem")).unwrap());

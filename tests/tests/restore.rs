@@ -1,4 +1,4 @@
-//! Any moment of the past, and the way out of Redoubt.
+//! Restores past points of the journal, and exports its data to a plain Redis.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -21,7 +21,7 @@ fn options(journal: &[&str]) -> Options {
     }
 }
 
-/// Writes for a while: keys that expire soon, and some that are deleted.
+/// Writes a batch of keys. Some expire soon, and some are deleted.
 async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
     for n in from..from + 300 {
         let commands = format!(
@@ -29,7 +29,7 @@ async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
             1 + n % 500,
             n.saturating_sub(50)
         );
-        // MULTI and its commands in one pipeline: the connection may be shared.
+        // Send MULTI and its commands in one pipeline, because the connection may be shared.
         let mut pipe = redis::pipe();
         for line in commands.split('|') {
             let mut words = line.split_whitespace();
@@ -71,9 +71,9 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
         bases.iter().map(|b| b.at()).collect::<Vec<_>>()
     );
     let dir = tempfile::tempdir().unwrap();
-    // From before the first base to behind the last one.
+    // The points range from before the first base to after the last one.
     assert_any_moment_is_restored(&cluster, &aside, 0, dir.path(), &mut Dice::new(seed, 0)).await;
-    // Into a server, which is let go there.
+    // Restore into a server, which is detached at that offset.
     let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let (end, _) = groups[groups.len() / 2];
     let args = [
@@ -120,7 +120,7 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
         .collect();
     assert_eq!(left.len(), 5, "{left:?}");
 
-    // What was captured between two times is what is printed of them.
+    // `redoubt tail` prints exactly the transactions that were captured between two times.
     let (since, until) = (groups[groups.len() / 3].1, groups[groups.len() / 2].1);
     let (code, out, err) = cluster
         .redoubt(&[
@@ -205,7 +205,7 @@ async fn before_the_first_write_there_is_nothing_to_restore_and_that_is_said() {
     cluster.down().await;
 }
 
-/// The system's server, by a path from where this test runs.
+/// Returns the path of the system's server, relative to the test's working directory.
 fn relative_server() -> String {
     let here = std::env::current_dir().unwrap();
     let up = "../".repeat(here.components().count() - 1);

@@ -1,4 +1,4 @@
-//! The way back after a FLUSHALL that nobody meant: a dataset of the past is written into the running cluster, through its proxy.
+//! Recovers from an accidental FLUSHALL by writing an earlier dataset into the running cluster through its proxy.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -21,7 +21,7 @@ async fn keys(conn: &mut MultiplexedConnection) -> u64 {
     redis::cmd("DBSIZE").query_async(conn).await.unwrap()
 }
 
-/// The arguments that restore `offset` through the proxy.
+/// Returns the arguments that restore `offset` through the proxy.
 fn back(cluster: &DevCluster, offset: &str, more: &[&str]) -> Vec<String> {
     let (endpoints, dir) = (
         cluster.endpoints().join(","),
@@ -56,7 +56,7 @@ async fn what_was_flushed_comes_back_through_the_proxy() {
     let before = tail(&cluster).await;
     run(&mut client, "FLUSHALL|SET s new|SET fresh 1").await;
 
-    // Nothing is mixed unasked.
+    // Without a flag, the restore refuses to mix old and new keys.
     let (code, _, err) = restored(&cluster, &before, &[]).await;
     assert!(
         code == 1 && err.contains("it holds 2 keys") && err.contains("--keep"),
@@ -75,7 +75,7 @@ async fn what_was_flushed_comes_back_through_the_proxy() {
     assert_eq!(get(&mut client, "s").await.as_deref(), Some("v"));
     assert_eq!(get(&mut client, "fresh").await.as_deref(), Some("1"));
 
-    // Into an empty cluster: exactly what there was.
+    // An empty cluster gets exactly the earlier dataset.
     run(&mut client, "FLUSHALL").await;
     let (code, out, err) = restored(&cluster, &before, &[]).await;
     assert_eq!(code, 0, "{out}{err}");
@@ -120,9 +120,9 @@ async fn a_restore_that_was_killed_is_gone_on_with() {
     first.kill().await;
     let part = keys(&mut client).await;
     assert!(part < KEYS, "it was done before it was killed");
-    // What the application writes meanwhile is newer than what comes back.
+    // An application's write in the meantime must win over the restored value.
     run(&mut client, "SET key:7 newer").await;
-    // Another moment is another dataset.
+    // The unfinished restore can't be continued with another offset.
     let (code, _, err) = restored(&cluster, &tail(&cluster).await, &[]).await;
     assert!(code == 1 && err.contains("was not finished"), "{err}");
     let (code, out, err) = restored(&cluster, &before, &[]).await;

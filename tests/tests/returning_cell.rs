@@ -1,4 +1,4 @@
-//! A former master is fed again, after its writes that the journal never had are saved.
+//! A former master is fed again, after the proxy has saved the writes that never reached the journal.
 
 use redoubt_tests::{DevCluster, Options, Raw, Server, connect, eventually, stock, wait_equal};
 use rustix::process::Signal;

@@ -1,5 +1,5 @@
-//! A client can't tell the proxy from the server behind it: the same program of random commands, sent to a plain
-//! redis-server and through the proxy, is answered with the same bytes.
+//! A client can't distinguish the proxy from its server. The same program of random commands gets the same bytes from a plain redis-server
+//! and through the proxy.
 
 use crate::compare::drive::Both;
 use crate::compare::generate::{Generator, Step};
@@ -10,10 +10,10 @@ use redis::aio::MultiplexedConnection;
 use redoubt_tests::{DevCluster, Options, Server, assert_catches, connect, differences_but_in_time};
 use std::time::{Instant, SystemTime};
 
-/// Commands in a run of the whole suite. `make compare` runs as many as it is told.
+/// The number of commands in the normal suite. `make compare` sets its own number.
 const COMMANDS: u64 = 40_000;
 
-/// After how many commands the servers' data are compared.
+/// The number of commands between two comparisons of the servers' data.
 const EQUAL_EVERY: usize = 1000;
 
 fn number(variable: &str) -> Option<u64> {
@@ -21,7 +21,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|e| panic!("{variable}={text}: {e}")))
 }
 
-/// Has both servers load what later commands refer to.
+/// Prepares the scripts, libraries and payloads that later commands refer to, on both servers.
 fn teach(generator: &mut Generator, both: &mut Both) {
     let words = |words: &[&str]| words.iter().map(|w| w.as_bytes().to_vec()).collect::<Vec<_>>();
     for script in SCRIPTS.iter().filter(|s| !s.contains("set_repl")) {
@@ -34,7 +34,7 @@ fn teach(generator: &mut Generator, both: &mut Both) {
         both.ask(&words(&["FUNCTION", "LOAD", library]));
         let dump = both.ask(&words(&["FUNCTION", "DUMP"]));
         generator.learned.libraries.push(dump.bytes().to_vec());
-        // One in each: of several, the order is a hash table's.
+        // Keep one library per dump, because several would appear in hash table order.
         both.ask(&words(&["FUNCTION", "FLUSH"]));
     }
     for (key, make) in [
@@ -83,8 +83,8 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
     teach(&mut generator, &mut both);
 
     let mut master = connect(cluster.port("master-1")).await;
-    // A key that is written with a time in the past (`SET k v EXAT 5`) is there, and counted by DBSIZE, until the server looks for such keys
-    // or somebody asks for it. Only the latter comes at the same place of the program.
+    // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Only an access
+    // happens at the same point of the program on both servers.
     for server in [&mut asked, &mut master] {
         let mut never_look = redis::cmd("DEBUG");
         never_look.arg("SET-ACTIVE-EXPIRE").arg(0);
@@ -95,13 +95,13 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
     while covered.total() < wanted {
         let blocked = both.blocked();
         let step = match blocked.first() {
-            // Whoever waits for long is let go.
+            // Unblock a client that has waited for a while.
             Some(c) if blocked.len() > 2 || generator.dice.percent(3) => Step::unblock(*c, both.states()[0]),
             _ if !both.states()[0].in_multi && generator.dice.roll(200) == 0 => generator.kill(),
             _ => generator.step(&both.states(), |c| both.may_send(c)),
         };
         let connection = step.connection;
-        // Which of several keys a blocked client is served from, when a swap has them all come at once, is a hash table's order.
+        // If a swap makes several keys ready at once, hash table order decides which one serves a blocked client.
         let swaps = step.commands.iter().any(|sent| sent.name == "swapdb");
         if swaps && (!blocked.is_empty() || both.states()[connection].in_multi) {
             continue;
@@ -118,7 +118,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
                 covered.total()
             );
         }
-        // What they hold is the same, too: a difference may be seen by no reply for long.
+        // Compare the data too, because a difference may not show in any reply for a long time.
         if since.len() > EQUAL_EVERY || covered.total() >= wanted {
             let apart = differences_but_in_time(&mut asked, &mut master).await.unwrap();
             let steps = since.join("\n");
@@ -148,7 +148,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
         missing.is_empty() || wanted < 500_000,
         "a long program draws them all"
     );
-    // A program that has got stuck says the same again and again.
+    // A stuck program would repeat the same command.
     let (name, most) = covered.most();
     assert!(
         most < covered.total() / 10,
@@ -186,7 +186,7 @@ async fn while_a_script_runs_every_command_is_answered_as_by_a_plain_server() {
     }
 }
 
-/// What the comparison of data rests on: a key whose time is over is no difference however long its server keeps it, and a value is.
+/// Tests the data comparison itself. It ignores an expired key, however long the server keeps it, and it detects a different value.
 #[tokio::test]
 async fn a_key_that_is_over_is_no_difference_and_a_value_is() {
     let (one, other) = (Server::start(&[]).await, Server::start(&[]).await);

@@ -1,4 +1,4 @@
-//! TLS between Redoubt's own programs: who may do what to a journal, by certificate.
+//! Tests TLS between Redoubt's programs, and the permissions that each certificate grants.
 
 mod between_cells;
 
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// A client that shows `tls`.
+/// Returns a client that presents the certificate `tls`.
 fn client(endpoints: Vec<String>, tls: &ClusterTls) -> Client {
     let config = ClientConfig {
         endpoints,
@@ -27,20 +27,20 @@ fn client(endpoints: Vec<String>, tls: &ClusterTls) -> Client {
     Client::new(tls.towards_nodes(&Env::real()).unwrap(), config)
 }
 
-/// Runs `redoubt ARGS` as whoever has `tls`.
+/// Runs `redoubt ARGS` with the certificate `tls`.
 async fn redoubt(tls: &ClusterTls, args: &[&str]) -> (i32, String) {
     let (code, out, err) = redoubt_in(&tls.variables(), args).await;
     (code, out + &err)
 }
 
-/// Why no node answers whoever shows `tls`.
+/// Returns the error that a client with the certificate `tls` gets from the nodes.
 async fn refused(cluster: &DevCluster, tls: &ClusterTls) -> String {
     let asked = client(cluster.endpoints(), tls);
     let refused = asked.describe(Duration::from_secs(2)).await;
     refused.expect_err("a stranger was answered").to_string()
 }
 
-/// Whether the node lets whoever shows `tls` send it entries in frames.
+/// Whether the node accepts entries in frames from a client with the certificate `tls`.
 async fn takes_frames(node: &str, tls: &ClusterTls) -> bool {
     const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
     let env = tls.towards_nodes(&Env::real()).unwrap();
@@ -88,7 +88,7 @@ async fn a_certificate_stays_in_its_directory_and_replaces_none_of_another_role(
     assert_ne!(admins_key(), before, "a renewal replaces the key");
 }
 
-/// A certificate for loopback that the authority in `dir` signed `days_ago`, valid for a day from then on.
+/// Returns a loopback certificate that the authority in `dir` signed `days_ago`, valid for one day.
 fn signed(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     let authority = Authority::open(&Pem {
@@ -137,7 +137,7 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     let reader = certificate(&dir, "reporting");
     let (code, said) = redoubt(&reader, &["tail", "--endpoints", &endpoints]).await;
     assert!(code == 0 && said.contains(r#""SET" "k" "v""#), "{said}");
-    // Neither of them writes.
+    // Neither a reader nor a node may write.
     for (whose, tls) in [("reporting", &reader), ("node", &cluster.certificate("node"))] {
         let (me, lease) = (HolderId::new(7).unwrap(), Duration::from_secs(3));
         let asked = client(cluster.endpoints(), tls);
@@ -204,7 +204,7 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     };
     let why = refused(&cluster, &stranger).await;
     assert!(why.to_lowercase().contains("unknown"), "{why}");
-    // Nor does anybody take a node that another authority vouches for.
+    // A client also rejects a node whose certificate comes from another authority.
     let why = refused(&cluster, &certificate(other.path(), "mallory")).await;
     assert!(why.to_lowercase().contains("issuer"), "{why}");
 }
@@ -273,7 +273,7 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
     };
     assert_eq!(shown().await.unwrap(), "node");
 
-    // Half of a new pair changes nothing.
+    // A new certificate without its key changes nothing.
     let new = signed(&dir, Role::Node, 0);
     let old = cluster.certificate("node");
     let put = |from: &Option<std::path::PathBuf>, to: &Option<std::path::PathBuf>| {
@@ -301,7 +301,7 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
     })
     .await;
 
-    // Whoever has a cell's certificate can't have others write to it instead of a node.
+    // A program with a cell's certificate can't impersonate a node.
     let cell = signed(&dir, Role::Writer, 0);
     put(&cell.cluster_cert, &old.cluster_cert);
     put(&cell.cluster_key, &old.cluster_key);

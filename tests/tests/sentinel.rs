@@ -1,4 +1,5 @@
-//! Applications that find their master through Sentinel work unchanged over two cells, whichever serves: the clients of three languages.
+//! Applications that find their master through Sentinel work unchanged, whichever of two cells serves. The tests use clients in three
+//! languages.
 
 use redis::sentinel::Sentinel;
 use redoubt_tests::{ClientProgram, DevCluster, Options, Raw, eventually};
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Where the cells speak Sentinel's protocol: three ports behind their own.
+/// Returns the cells' Sentinel ports. Each is the client port plus 3.
 fn ports(cluster: &DevCluster) -> [u16; 2] {
     ["proxy-1", "proxy-2"].map(|proxy| cluster.port(proxy) + 3)
 }
@@ -19,7 +20,7 @@ async fn two_cells() -> DevCluster {
     .await
 }
 
-/// Another cell takes over, in order.
+/// Hands over to the other cell.
 async fn hand_over(cluster: &DevCluster) {
     let endpoints = cluster.endpoints().join(",");
     eventually("a handover", SILENCE, || async {
@@ -32,7 +33,7 @@ async fn hand_over(cluster: &DevCluster) {
     .await;
 }
 
-/// The serving cell dies: server, proxy and replay at once.
+/// Kills the serving cell's server, proxy and replay at once.
 async fn kill_cell(cluster: &DevCluster) {
     let writer = cluster.journal().describe(SILENCE).await.unwrap().writer;
     let cell = writer.holder_name.trim_start_matches("proxy-").to_owned();
@@ -57,7 +58,7 @@ async fn clients_of_sentinel_find_the_cell_that_serves() {
     let mut heard = Raw::connect(cluster.port("proxy-1") + 3).await;
     heard.send(&[b"SUBSCRIBE", b"+switch-master"]).await;
     assert!(heard.read(SILENCE).await.unwrap().ends_with(b":1\r\n"));
-    // And Rust's.
+    // Now the Rust client.
     let nodes = ports(&cluster).map(|port| format!("redis://127.0.0.1:{port}/"));
     let mut sentinel = Sentinel::build(nodes.to_vec()).unwrap();
     for _ in 0..2 {
@@ -87,7 +88,7 @@ async fn clients_of_sentinel_find_the_cell_that_serves() {
         .await;
         hand_over(&cluster).await;
     }
-    // Who asked for it was told of the change.
+    // The subscriber was notified of the switch.
     let told = String::from_utf8(heard.read(SILENCE).await.unwrap()).unwrap();
     let [first, second] = ["proxy-1", "proxy-2"].map(|proxy| format!("127.0.0.1 {}", cluster.port(proxy)));
     let changes = [
@@ -95,7 +96,7 @@ async fn clients_of_sentinel_find_the_cell_that_serves() {
         format!("mymaster {second} {first}"),
     ];
     assert!(changes.iter().any(|change| told.contains(change)), "{told}");
-    // They are on their way to the new master's history for a moment.
+    // The replicas need a moment to follow the new master's history.
     let until = Instant::now() + SILENCE;
     let replica = loop {
         match sentinel.async_replica_for("mymaster", None).await {

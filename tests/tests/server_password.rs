@@ -1,5 +1,5 @@
-//! A server that wants a password: the proxy's own connections have a user of their own, clients authenticate as with the
-//! plain server.
+//! Tests a server that requires a password. The proxy's own connections use their own user, and clients authenticate as with the plain
+//! server.
 
 use crate::standby::{Standby, unserved};
 use redis::aio::MultiplexedConnection;
@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
-/// A promotion after a proxy was killed, whose lease has to end.
+/// The time allowed for a promotion, including the expiry of a killed proxy's lease.
 const AGAIN: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "of-the-default-user";
 const OWN_PASSWORD: &str = "of-the-proxys-user";
-/// As docs/operations.md says.
+/// The ACL rules that docs/operations.md lists.
 const RIGHTS: &str =
     "+info +client|info +client|kill +config|get +config|set +command +replicaof +replconf +psync +ping";
 
-/// A cell whose server has a password, beside those of `redoubt dev up`.
+/// A cell whose server has a password, in addition to the cells of `redoubt dev up`.
 struct Cell {
     server: Server,
     proxy: Standby,
@@ -55,7 +55,7 @@ impl Cell {
         }
     }
 
-    /// A client that has authenticated, once the cell serves.
+    /// Waits until the cell serves, and returns an authenticated client.
     async fn client(&self) -> MultiplexedConnection {
         eventually("a client is served", AGAIN, || async {
             let mut client = try_connect_as(self.proxy.port, "", PASSWORD).await?;
@@ -65,7 +65,7 @@ impl Cell {
         .await
     }
 
-    /// The server itself.
+    /// Returns a direct connection to the server.
     async fn direct(&self) -> MultiplexedConnection {
         let direct = try_connect_as(self.server.port, "", PASSWORD).await;
         direct.expect("the server takes its password")
@@ -100,7 +100,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
             .await,
         Ok("default".to_owned())
     );
-    // Users are the servers' own, and go through; not the proxy's.
+    // The proxy forwards changes to the server's users, except to its own user.
     let setuser = |name: &'static str| {
         redis::cmd("ACL")
             .arg(&["SETUSER", name, "on", ">pw", "~a*", "+get", "+set", "+ping"])
@@ -132,7 +132,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
         forbidden.to_string().to_uppercase().contains("NOPERM"),
         "{forbidden}"
     );
-    // The password of the proxy's user changes while it serves: what it has goes on, what is new reads the file again.
+    // Change the proxy's password while it serves. Existing connections continue, and new ones read the file again.
     let mut direct = first.direct().await;
     std::fs::write(&first.password_file, "another").expect("a file");
     redis::cmd("ACL")
@@ -141,7 +141,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
         .await
         .expect("the server's admin may");
     write(&mut first.client().await, "n", 10).await;
-    // Cut links authenticate again.
+    // The proxy authenticates again after its connections are cut.
     for filter in [["TYPE", "replica"], ["USER", "redoubt"]] {
         redis::cmd("CLIENT")
             .arg("KILL")
@@ -172,7 +172,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
     wait_equal(&mut second.direct().await, &mut rebuilt.connect().await).await;
 }
 
-/// All that `bytes` is answered with on a new connection, until it ends or goes quiet.
+/// Sends `words` on a new connection, and returns the first bytes of the reply.
 async fn answer(port: u16, words: &[&str]) -> String {
     let mut raw = Raw::connect(port).await;
     let args: Vec<&[u8]> = words.iter().map(|w| w.as_bytes()).collect();
@@ -181,7 +181,7 @@ async fn answer(port: u16, words: &[&str]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Whoever has not authenticated is told so, whatever the command, as by the plain server.
+/// Asserts that an unauthenticated client gets the plain server's reply to every command that the proxy does not refuse.
 async fn nobody_gets_in(cell: &Cell) {
     let mut client = cell.client().await;
     let names: Vec<String> = redis::cmd("COMMAND")
@@ -216,7 +216,7 @@ async fn nobody_gets_in(cell: &Cell) {
             refused.push(name.as_str());
             continue;
         }
-        // HELLO and QUIT are for everybody; the ids and times of connections differ.
+        // The replies must match, also for commands that need no authentication, such as HELLO and QUIT.
         assert_eq!(plain, proxied, "{words:?}");
         told += usize::from(proxied.starts_with("-NOAUTH"));
     }
@@ -231,7 +231,7 @@ async fn on_servers(programs: &[PathBuf]) {
     let cluster = unserved(Options::default()).await;
     let mut written = 0;
     for (nth, program) in programs.iter().enumerate() {
-        // Both ways in turn.
+        // Alternate between shared and dedicated connections.
         let shared = if nth % 2 == 0 { "true" } else { "false" };
         let cell = Cell::start(&cluster, program, OWN_PASSWORD, &["--shared-upstream", shared]).await;
         let mut client = cell.client().await;
@@ -283,7 +283,7 @@ async fn a_wrong_password_is_told_with_what_to_do() {
         log.contains("--upstream-password-file") && !log.contains("wrong\n"),
         "{log}"
     );
-    // It is mended without a restart.
+    // Correcting the file needs no restart.
     std::fs::write(&cell.password_file, OWN_PASSWORD).expect("a file");
     write(&mut cell.client().await, "n", 1).await;
     cell.proxy.kill().await;

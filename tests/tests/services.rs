@@ -1,4 +1,4 @@
-//! A service that runs by itself, for tests of its ports and settings.
+//! Runs a service without its peers, for tests of its ports and settings.
 
 use redoubt_tests::{Program, eventually, free_address, redoubt};
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Starts `name` with more `flags`, separated by blanks, and waits until it listens.
+    /// Starts `name` with extra `flags`, separated by spaces, and waits until it listens.
     pub(crate) async fn start(name: &str, flags: &str) -> Service {
         Service::start_in(&[("RUST_LOG", String::new())], name, flags).await
     }
@@ -86,7 +86,7 @@ pub(crate) async fn ask(conn: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin), 
     String::from_utf8_lossy(&reply).into_owned()
 }
 
-/// The response to `GET path` with a bearer token.
+/// Returns the response to `GET path` with a bearer token.
 pub(crate) async fn get(address: &str, path: &str, token: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n");
     ask(&mut connect_from(LOCAL, address).await, &request).await

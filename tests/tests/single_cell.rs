@@ -43,7 +43,7 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
         () = cluster.fold() => {}
         () = writes => {}
     }
-    // Its reply follows the last write of the loop.
+    // This reply follows the last write of the loop.
     run(&mut client, "SET after 1").await;
     let after = describe().await;
     assert!(after.base.is_some());

@@ -1,5 +1,5 @@
-//! H4 on real file systems of 64 to 200 MB, filled by a base, by writes and by other files, while nodes are stopped, started, folded and
-//! trimmed. Nobody touches a file of theirs: what was acknowledged is there, and new writes are taken as soon as there is room.
+//! Tests H4 on real file systems of 64 to 128 MiB. Bases, writes and other files fill them while nodes stop, start, compact and trim.
+//! Without any manual change to the nodes' files, acknowledged writes survive, and new writes are accepted as soon as there is space.
 
 mod disks;
 
@@ -15,7 +15,7 @@ const VALUE: usize = 60_000;
 
 async fn on_disks_of(mib: u32) -> DevCluster {
     let options = Options {
-        // Otherwise each fold waits for further replicas that could be given the same RDB.
+        // Otherwise each compaction waits for more replicas that could share the RDB.
         args: ["--repl-diskless-sync-delay", "0"]
             .map(|arg| ("replica", arg.to_owned()))
             .to_vec(),
@@ -24,7 +24,7 @@ async fn on_disks_of(mib: u32) -> DevCluster {
     let cluster = DevCluster::start(options).await;
     for node in NODES {
         give_disk(&cluster, node, mib).await;
-        // The next one goes only once this one counts again.
+        // Move the next node only after this one has rejoined.
         eventually("all nodes", SOON, || async {
             let (_, out, err) = cluster
                 .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
@@ -42,7 +42,7 @@ fn pids(cluster: &DevCluster) -> [Option<u32>; 3] {
     NODES.map(|node| cluster.component(node).pid)
 }
 
-/// Sets keys to values that nothing compresses. Who waits for room too long is cut off, and tries again.
+/// Sets keys to incompressible values. Reconnects and retries if a write waits too long for space.
 async fn write(cluster: &DevCluster, dice: &mut Dice, keys: Range<u32>) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     for key in keys {
@@ -119,7 +119,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "full");
     write(&cluster, &mut Dice::new(3, 0), 0..300).await;
     cluster.fold().await;
-    // Old editlogs are kept for a day where there is room for them.
+    // A node keeps old editlogs for a day, but only while it has space for them.
     let before = pids(&cluster);
     for node in NODES {
         fill(&cluster, node, 0);
@@ -136,7 +136,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
     for node in NODES {
         fill(&cluster, node, 0);
     }
-    // In order, and all at once.
+    // Restart one node cleanly, and then kill all nodes at once.
     cluster.dev("stop", "journal-2").await;
     fill(&cluster, "journal-2", 0);
     cluster.dev("start", "journal-2").await;

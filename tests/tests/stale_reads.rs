@@ -1,4 +1,4 @@
-//! Reads of a cell that does not serve: what is there may be old, never older than the bound, and never what could still be lost.
+//! Reads from a standby cell may be stale, but are never older than the bound and never show data that could still be lost.
 
 use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, try_connect};
 use rustix::process::Signal;
@@ -10,7 +10,7 @@ const SOON: Duration = Duration::from_secs(60);
 /// The default of --stale-reads-max-ms.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The cell that serves, and the one that does not.
+/// Returns the numbers of the serving cell and of the standby.
 async fn cells(cluster: &DevCluster) -> [String; 2] {
     let writer = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
     match &*writer {
@@ -63,7 +63,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
             .starts_with("-ERR 'SET' is no read")
     );
 
-    // Each number with when it was acknowledged.
+    // Each value, with the time of its acknowledgement.
     let acked = Arc::new(Mutex::new(VecDeque::new()));
     let told = acked.clone();
     let writing = tokio::spawn(async move {
@@ -80,7 +80,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     let (mut answered, mut refused) = ([0, 0], 0);
     for stopped in [false, true] {
         if stopped {
-            // The server is fed no more, and does not know that.
+            // The server gets no more data, and does not notice.
             cluster.signal(&replay, Signal::STOP);
         }
         let until = Instant::now() + 3 * AGE_MAX;

@@ -1,5 +1,5 @@
-//! Stopped in order and started again, nothing is synced anew; a directory whose supervisor was killed can be used
-//! again; and what other people's tools rely on: cluster.json, and what is refused with which words.
+//! Tests `redoubt dev up` and `down`. A clean restart needs no full sync, and a directory can be reused after its supervisor was killed.
+//! Other tools can rely on cluster.json and on the error messages.
 
 use redoubt_tests::{
     DevCluster, Options, Server, Tokens, assert_catches, connect, eventually, info_field, redoubt, run,
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Master and replica hold what `before` holds, and clients are served it.
+/// Asserts that the master and the replica equal `before`, and that the proxy serves this data.
 async fn assert_all_there(cluster: &DevCluster, before: &Server) {
     let mut before = before.connect().await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -26,7 +26,7 @@ async fn assert_all_there(cluster: &DevCluster, before: &Server) {
     assert_eq!(called, 1);
 }
 
-/// What replay said since it was started last.
+/// Returns the replay's log since its last start.
 fn replay_log(cluster: &DevCluster) -> String {
     let log = cluster.log("replay-1");
     let (_, last) = log
@@ -35,7 +35,7 @@ fn replay_log(cluster: &DevCluster) -> String {
     last.to_owned()
 }
 
-/// In the run that is on, replay let these continue, and synced nobody anew.
+/// Asserts that, in the current run, the replay gave each of `names` a partial sync, and gave no full sync.
 fn assert_continued(cluster: &DevCluster, names: &[&str]) {
     let log = replay_log(cluster);
     assert!(!log.contains("full sync"), "somebody was synced anew:\n{log}");
@@ -53,7 +53,7 @@ async fn stopped_in_order_under_load_and_started_again_nothing_is_synced_anew() 
     for round in 0..2 {
         let mut proxy = connect(cluster.port("proxy-1")).await;
         run(&mut proxy, "SET short v PX 1500|INCR counter").await;
-        // Clients are still at it when the end comes.
+        // The clients are still writing when the cluster stops.
         let tokens = Tokens::start(cluster.port("proxy-1"), 4, &format!("stop{round}"));
         tokens.progress(200, SOON).await;
         let before_down = tokens.acked();
@@ -61,7 +61,7 @@ async fn stopped_in_order_under_load_and_started_again_nothing_is_synced_anew() 
         assert!(tokens.acked() >= before_down);
         tokio::time::sleep(Duration::from_millis(1500)).await;
         cluster.up().await;
-        // They find the next run under the same address and go on.
+        // The clients reconnect to the same address and continue.
         tokens.progress(50, SOON).await;
         let outcome = tokens.stop().await;
         assert_continued(&cluster, &["master-1", "replica-1"]);
@@ -114,7 +114,7 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
             before.iter().all(|c| runs(c.pid.unwrap())),
             "the components ended with their supervisor"
         );
-        // Nobody supervises them, and they serve.
+        // The components keep serving without a supervisor.
         tokens.progress(100, SOON).await;
         cluster.up().await;
         for c in &before {
@@ -131,7 +131,7 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
         }
         tokens.progress(50, SOON).await;
         let outcome = tokens.stop().await;
-        // They were ended in order too.
+        // The orphaned components were also stopped cleanly.
         assert_continued(&cluster, &["master-1", "replica-1"]);
         outcome
             .assert_kept_by(&mut connect(cluster.port("proxy-1")).await)
@@ -149,7 +149,7 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
         assert_all_there(&cluster, &cluster.rebuilt().await).await;
     }
 
-    // `dev down` ends them as well, when nobody is to go on.
+    // `dev down` also stops orphaned components.
     let before = cluster.components().unwrap();
     cluster.kill_supervisor().await;
     let dir = cluster.dir.to_string_lossy().into_owned();
@@ -202,7 +202,7 @@ async fn cluster_json_tells_what_runs() {
     let pids: BTreeSet<u32> = components.iter().filter_map(|c| c.pid).collect();
     assert_eq!(pids.len(), components.len());
 
-    // What it says when somebody is dead, and when the next one runs.
+    // The file follows a component's stop and its next start.
     let others = |except: &str| {
         let all = cluster.components().unwrap();
         all.into_iter()
@@ -291,14 +291,14 @@ async fn what_the_supervisor_is_asked_wrongly_is_refused_in_words() {
     run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     cluster.down().await;
 
-    // Nobody is there to be asked.
+    // No supervisor runs now.
     let (code, _, err) = redoubt(&["dev", "start", "journal-1", "--dir", &dir]).await;
     assert_eq!(code, 1, "{err}");
     assert!(
         err.contains("no cluster runs in") && err.contains("redoubt dev up"),
         "{err}"
     );
-    // What it was made with can't be changed.
+    // The cluster's original settings can't be changed.
     let (code, _, err) = redoubt(&["dev", "up", "--dir", &dir, "--journals", "5"]).await;
     assert_eq!(code, 1, "{err}");
     assert!(err.contains("--journals 3"), "{err}");

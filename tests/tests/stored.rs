@@ -1,10 +1,10 @@
-//! What earlier versions stored opens whole.
+//! Data that earlier versions stored can still be read completely.
 //!
-//! `stored/format-N.tar.gz` has the data directories of three nodes, and an archive, as the first release with format N left them: values of
-//! all types, a base, a failover behind it, and with them the dataset that was theirs, as `redoubt export` gave it then.
+//! `stored/format-N.tar.gz` has the data directories of three nodes and an archive, as the first release with format N left them. They hold
+//! values of all types, a base, and a failover after the base. The tarball also has their dataset, as `redoubt export` wrote it then.
 //!
 //! `stored/named-journals.tar.gz` has three nodes with a catalog: `shop` with a quota, a base and writes after it, the deleted `gone`, and
-//! the empty `blog`. `default` was compacted before `blog` was created. The dataset is that of `shop`.
+//! the empty `blog`. `default` was compacted before `blog` was created. The dataset belongs to `shop`.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -31,7 +31,7 @@ fn unpack(format: &str) -> tempfile::TempDir {
     dir
 }
 
-/// Compares what `redoubt export` says with the dataset of the time.
+/// Compares the result of `redoubt export` with the stored dataset.
 async fn assert_exports(source: &[&str], stored: &Path) {
     let file = stored.join("now.rdb");
     let path = file.to_string_lossy().into_owned();
@@ -49,7 +49,7 @@ async fn what_every_released_version_stored_opens_whole() {
         let dir = unpack(format);
         let stored = dir.path().to_owned();
 
-        // Elsewhere than they were, so they have to find each other.
+        // The nodes get new addresses, so they must find each other.
         let addresses = [free_address(), free_address(), free_address()];
         let nodes = [1, 2, 3].map(|n| {
             let (name, address) = (format!("journal-{n}"), &addresses[n - 1]);
@@ -74,7 +74,7 @@ async fn what_every_released_version_stored_opens_whole() {
         assert_eq!(code, 0, "{out}{err}");
         assert_exports(&["--endpoints", &endpoints], &stored).await;
 
-        // And it goes on.
+        // A new writer can continue the journal.
         let config = ClientConfig {
             endpoints: addresses.to_vec(),
             journal: Default::default(),

@@ -230,7 +230,7 @@ async fn compaction_does_not_take_a_stranger_at_a_replicas_address_for_the_repli
     let nodes = NodeSet::start(SMALL).await;
     let journal = nodes.client("default");
     take_over_and_write(&journal, b"key", b"value").await;
-    // The stranger has the same data, so only its replid tells it from the replica.
+    // The stranger has the same data, so only its replid distinguishes it from the replica.
     let stranger = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
     let mut client = send(stranger.port, &[b"SET", b"key", b"value"]).await;
     client.expect("+OK\r\n", SOON).await;

@@ -1,4 +1,4 @@
-//! TLS towards clients and towards the server, against the server's own TLS and `redis-cli`.
+//! Tests the proxy's TLS towards clients and towards the server, with `redis-cli` and the server's own TLS.
 
 use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// What `redis-cli` answers over TLS, or says about the connection.
+/// Runs `redis-cli` over TLS. Returns the reply or the connection error.
 async fn cli(port: u16, tls: &[&str], command: &[&str]) -> String {
     let mut cli = tokio::process::Command::new("redis-cli");
     cli.args(["-p", &port.to_string(), "--tls"])
@@ -26,15 +26,15 @@ async fn cli(port: u16, tls: &[&str], command: &[&str]) -> String {
     String::from_utf8_lossy(&text).trim().to_owned()
 }
 
-/// Everything there is to a cell that speaks TLS on both sides, beside the files of its authority.
+/// A cell that uses TLS on both sides, with its certificate authority.
 struct Cell {
     cluster: DevCluster,
     server: Server,
     proxy: Standby,
     authority: Authority,
-    /// Where clients connect over TLS.
+    /// The TLS port for clients.
     port: u16,
-    /// How the proxy's clients prove themselves.
+    /// The paths of a client's certificate and key.
     client: (String, String),
     dir: tempfile::TempDir,
 }
@@ -49,7 +49,7 @@ impl Cell {
         let (link_cert, link_key) = authority.sign("link");
         let client = authority.sign("client");
         let (ca, replay) = (authority.ca(), cluster.port("replay-1").to_string());
-        // The server's is one that keeps the base from being given out again.
+        // This process owns the ports at these offsets from the base.
         let base = free_base();
         let (port, tls_port) = (base + 1, base + 301);
         let tls_port_arg = tls_port.to_string();
@@ -140,7 +140,7 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
     let cell = Cell::start(&[]).await;
     assert_eq!(cell.cli(&["SET", "k", "v"]).await, "OK");
     assert_eq!(cell.cli(&["GET", "k"]).await, "v");
-    // The server's TLS port has the proxy's connections, capture's among them: it was told no other.
+    // The proxy knows only the server's TLS port, so all its connections use TLS, including capture.
     let mut direct = cell.server.connect().await;
     let list: String = redis::cmd("CLIENT")
         .arg(&["LIST", "TYPE", "replica"])
@@ -148,7 +148,7 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
         .await
         .expect("CLIENT LIST");
     assert_eq!(list.lines().count(), 1, "{list}");
-    // Cut, it is made again.
+    // Capture reconnects after a cut.
     redis::cmd("CLIENT")
         .arg(&["KILL", "TYPE", "replica"])
         .exec_async(&mut direct)
@@ -156,7 +156,7 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
         .expect("CLIENT KILL");
     assert_eq!(cell.cli(&["SET", "k2", "v"]).await, "OK");
 
-    // Whom the authority does not know gets nowhere, on either side.
+    // The connection fails without a client certificate, or if either side does not trust the other's authority.
     let stranger = Authority::new(cell.dir.path(), "stranger");
     let (cert, key) = stranger.sign("stranger");
     let ca = cell.authority.ca();
@@ -169,7 +169,7 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
         assert!(!said.contains("PONG"), "{tls:?}: {said}");
     }
 
-    // Large commands and answers, in a pipeline whose answers are taken late.
+    // Send large commands in a pipeline, and read the large replies late.
     let mut conn = cell
         .net()
         .connect(&format!("localhost:{}", cell.port))
@@ -226,7 +226,7 @@ async fn who_is_slow_at_a_handshake_keeps_nobody_waiting() {
         let ended = tokio::time::timeout(SOON, conn.read_to_end(&mut rest)).await;
         assert!(ended.is_ok(), "a handshake has no end");
     }
-    // What is no handshake ends at once, and the plain port is there beside.
+    // Input that is not a handshake ends the connection at once. The plain port still works.
     let mut odd = TcpStream::connect(("127.0.0.1", cell.port))
         .await
         .expect("it is accepted");
@@ -263,7 +263,7 @@ async fn certificates_are_read_again_at_sighup() {
         }
     };
     assert!(!with_next("PING").await.contains("PONG"));
-    // A half-written one changes nothing.
+    // A half-written certificate changes nothing.
     std::fs::write(
         cell.dir.path().join("proxy.crt"),
         "-----BEGIN CERTIFICATE-----\nMII",
@@ -287,7 +287,7 @@ async fn certificates_are_read_again_at_sighup() {
         !cell.cli(&["PING"]).await.contains("PONG"),
         "the old one is shown no more"
     );
-    // Connections that are there stay.
+    // Existing connections stay open.
     stays.write_all(b"PING\r\n").await.expect("it is sent");
     let mut pong = [0; 7];
     tokio::time::timeout(SOON, stays.read_exact(&mut pong))

@@ -1,4 +1,4 @@
-//! H27 with real processes: no client of a standby becomes a client of the master without the hold.
+//! Tests H27 with real processes: a standby's client never becomes a client of the master that bypasses held replies.
 
 use redoubt_tests::{DevCluster, Options, Raw, connect, eventually};
 use std::collections::BTreeMap;

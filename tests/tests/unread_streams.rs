@@ -1,4 +1,4 @@
-//! Readers that do not read cost a node no more than its budget, and hold up neither other readers nor the writer.
+//! Stalled readers cost a node no more than its budget, and delay neither other readers nor the writer.
 
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{TailRequest, TailResponse};
@@ -14,13 +14,13 @@ const VALUE_BYTES: usize = 4 << 20;
 /// Without a cache, each tail reads its own copy of the records.
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB --cache-bytes 0 --reader-memory-bytes 16MiB";
 
-/// A connection on which the node can send little more than the first message of each stream.
+/// Opens a connection on which the node can send little more than the first message of each stream.
 async fn narrow_connection(address: &str) -> JournalClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     JournalClient::new(endpoint.initial_stream_window_size(1024).connect().await.unwrap())
 }
 
-/// `None` if the node has refused the tail or closed its connection.
+/// Opens a tail that is never read. Returns `None` if the node has refused the tail or closed its connection.
 async fn unread_tail(client: &mut JournalClient<Channel>) -> Option<Streaming<TailResponse>> {
     let request = TailRequest {
         follow: true,
@@ -29,7 +29,7 @@ async fn unread_tail(client: &mut JournalClient<Channel>) -> Option<Streaming<Ta
     Some(client.tail(request).await.ok()?.into_inner())
 }
 
-/// An HTTP/2 frame.
+/// Encodes an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     [
         &(body.len() as u32).to_be_bytes()[1..],
@@ -40,7 +40,7 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Opens wide windows, and sends `body` in each of `calls` tails. Nobody reads the socket after that.
+/// Opens wide windows, and sends `body` in each of `calls` tails. The socket is never read after that.
 async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Raw {
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;

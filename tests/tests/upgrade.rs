@@ -10,7 +10,7 @@ use cluster::{Cluster, SOON, Version};
 use redoubt_tests::{Outcome, Server, Tokens, binary, connect, wait_equal, write_all_types};
 use std::time::Duration;
 
-/// Clients of both cells. The standby passes its clients on, so they cross versions too.
+/// Clients of both cells. The standby forwards its clients, so they cross versions too.
 struct Load([Tokens; 2]);
 
 impl Load {
@@ -81,7 +81,7 @@ async fn replace_cells(cluster: &mut Cluster, load: &Load, from: &Version, to: &
     load.progress().await;
 }
 
-/// The journal holds all that clients were told, and each cell's server equals the journal.
+/// Asserts that the journal holds all acknowledged and read writes, and that each cell's server equals the journal.
 async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outcome]) {
     cluster.run(cli, &["verify"]).await;
     let rebuilt = Server::start(&[]).await;
@@ -95,7 +95,7 @@ async fn assert_nothing_lost(cluster: &Cluster, cli: &Version, outcomes: &[Outco
     }
 }
 
-/// The earlier programs and today's.
+/// Returns the earlier programs and today's.
 fn versions() -> (Version, Version) {
     let today = Version::new("today's", binary("redoubt").parent().unwrap());
     let earlier = match std::env::var_os("UPGRADE_FROM_BIN_DIR") {
@@ -115,12 +115,12 @@ async fn a_rolling_upgrade_and_downgrade_under_load_lose_nothing() {
     load.progress().await;
     replace_nodes(&mut cluster, &load, &earlier, &today).await;
     replace_cells(&mut cluster, &load, &earlier, &today).await;
-    // The earlier programs will have to read a base that today's made alone.
+    // The earlier programs will have to read a base that only today's programs made.
     cluster.compact(&today).await;
     let mut outcomes = load.stop().await;
     assert_nothing_lost(&cluster, &today, &outcomes).await;
 
-    // The same order on the way back: so today's cells also meet a journal of earlier nodes.
+    // Downgrade in the same order, so that today's cells also run against earlier nodes.
     let load = Load::start(&cluster, "down");
     load.progress().await;
     replace_nodes(&mut cluster, &load, &today, &earlier).await;

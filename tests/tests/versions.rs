@@ -1,5 +1,5 @@
-//! Every server version that is promised: a cluster of it serves, loses nothing when its master dies, and replicas and rebuilt
-//! servers are equal.
+//! Tests every supported server version. A cluster of that version serves, loses nothing when its master dies, and keeps replicas and
+//! rebuilt servers equal.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// A restart, feeding and a promotion.
+/// The time allowed for a restart, feeding and a promotion.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// All tests of one server, in a module that is named after it.
+/// Defines all tests of one server, in a module that is named after it.
 macro_rules! server {
     ($module:ident, $program:expr, $version:literal, $late_hpersist:ident) => {
         mod $module {
@@ -39,7 +39,7 @@ macro_rules! server {
     };
 }
 
-// Debian 12's, unless another one is installed.
+// This is Debian 12's server, unless another one is installed.
 server!(redis_7_0, "redis-server".into(), "redis ", NoSuchCommand);
 server!(
     redis_7_2,
@@ -84,7 +84,7 @@ server!(
     KeepsTheField
 );
 
-/// What a version makes of HPERSIST that is replayed after the time to live that it ended (H23).
+/// How a version handles an HPERSIST that is replayed after the field's original expiry time (H23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LateHpersist {
     NoSuchCommand,
@@ -92,8 +92,8 @@ enum LateHpersist {
     KeepsTheField,
 }
 
-/// Writes of every kind through the proxy, then load while the master is killed; nothing is missing in the master, on the
-/// replica, in a server that is made from the journal alone, and the nodes of the journal agree.
+/// Writes all types through the proxy, and kills the master under load. Asserts that nothing is missing on the master, on the replica or in
+/// a server rebuilt from the journal alone, and that the journal nodes agree.
 async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hpersist: LateHpersist) {
     let options = Options {
         server: Some(program),
@@ -140,8 +140,8 @@ async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hp
     cluster.down().await;
 }
 
-/// A count is cached in the key that was counted, on a replica too, and the graph of a vector set is made by chance: neither makes a replica
-/// differ.
+/// Checks that compaction accepts harmless differences in a replica. PFCOUNT caches its result in the key, even on a replica, and a vector
+/// set's graph is random.
 async fn folds_though_no_two_servers_write_the_same(
     cluster: &DevCluster,
     version: &str,
@@ -196,8 +196,7 @@ async fn folds_though_no_two_servers_write_the_same(
     assert!(!err.contains("differs"), "{err}");
 }
 
-/// Why the proxy refuses HPERSIST on every version: some lose the field when it is replayed late, as in a rebuild.
-/// HPERSIST is refused where the field is lost when it is replayed late, as in a rebuild, and there alone.
+/// Checks that the proxy refuses HPERSIST only on versions that lose the field when the command is replayed late, as in a rebuild.
 async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     command(&mut proxy, &["HSET", "h23", "f", "v"]).await.unwrap();
@@ -218,7 +217,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
         LateHpersist::KeepsTheField => assert!(told.is_ok(), "{told:?}"),
         LateHpersist::LosesTheField => {
             assert!(is_refused(&told), "{told:?}");
-            // Its effect is the same.
+            // HGETEX with PERSIST has the same effect.
             for persist_and_get in [
                 &["HGETEX", "h23", "PERSIST", "FIELDS", "1", "f"],
                 &["HGETEX", "h23", "FIELDS", "1", "f", "PERSIST"],
@@ -226,7 +225,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
                 let told = command(&mut proxy, persist_and_get).await;
                 assert!(is_refused(&told), "{told:?}");
             }
-            // Past the proxy.
+            // Bypass the proxy.
             let mut master = connect(cluster.port("master-1")).await;
             command(&mut master, &["HSET", "h23", "f", "v"]).await.unwrap();
             command(&mut master, &expires).await.unwrap();
@@ -254,7 +253,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     h23_hincrbyfloat(cluster).await;
 }
 
-/// The proxy warns of a server whose HINCRBYFLOAT has replicas forget the field's time to live, and of no other.
+/// Checks that the proxy warns exactly if the server's HINCRBYFLOAT makes replicas forget the field's time to live.
 async fn h23_hincrbyfloat(cluster: &DevCluster) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     run(

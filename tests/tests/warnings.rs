@@ -14,7 +14,7 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
         .split(' ')
         .map(|word| ("master", word.to_owned()))
         .collect();
-    // This is a loopback address too, but the proxy takes it for a host's name.
+    // This is a loopback address too, but the proxy treats it as a host name.
     args.push(("proxy", format!("--stale-reads=127.1:{}", free_port())));
     let cluster = DevCluster::start(Options {
         replicas: 0,

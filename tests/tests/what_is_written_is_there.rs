@@ -1,5 +1,4 @@
-//! What is written through the proxy is read back, reaches the replica and the journal, and nothing differs
-//! anywhere.
+//! A write through the proxy can be read back, and reaches the replica and the journal unchanged.
 
 use redoubt_tests::{DevCluster, Options, connect, info_field, wait_equal};
 use std::time::Duration;
@@ -57,7 +56,7 @@ async fn after_every_redis_benchmark_master_replica_and_journal_are_equal() {
     let mut master = connect(cluster.port("master-1")).await;
     let mut replica = connect(cluster.port("replica-1")).await;
     wait_equal(&mut master, &mut replica).await;
-    // A PING moves the tail every 10 s: ask until both were asked between two of them.
+    // A PING moves the tail every 10 s, so retry until both offsets are read between two PINGs.
     let journal = cluster.journal();
     redoubt_tests::eventually(
         "journal tail = master_repl_offset",
@@ -79,7 +78,7 @@ async fn after_every_redis_benchmark_master_replica_and_journal_are_equal() {
         },
     )
     .await;
-    // And so is a server that was rebuilt from the journal alone.
+    // A server rebuilt from the journal alone is equal too.
     let fresh = cluster.rebuilt().await;
     wait_equal(&mut master, &mut fresh.connect().await).await;
     cluster.down().await;

@@ -1,5 +1,5 @@
-//! Requests of writers that are wrong in one thing: each is refused by the name of that thing, to a cluster under load
-//! that does not notice.
+//! Sends writer requests with one invalid field each. The journal refuses each for the matching reason, and the cluster under load is not
+//! affected.
 
 use crate::asked::{
     Asked, OTHER_CLUSTER, OTHER_ID, SET, append, assert_refused, entry, pay, refusal_of, spoiled,
@@ -12,7 +12,7 @@ use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_ACCEPTED;
 
 type Spoil = Box<dyn Fn(&mut v1::AppendRequest)>;
 
-/// What is wrong whatever the load does meanwhile.
+/// Returns appends that are invalid whatever the load writes meanwhile.
 fn wrong_appends() -> Vec<(&'static str, Reason, Spoil)> {
     fn wrong(
         what: &'static str,
@@ -79,7 +79,7 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             assert!(at.pending_end > 0 && at.tail <= at.pending_end);
         }
     }
-    // What is no stream is found only at the journal's very end, which moves on.
+    // Bad framing is detected only at the journal's exact end, which keeps moving. So retry after a mismatch.
     let no_stream: [(&str, &[u8]); 6] = [
         ("an empty payload", b""),
         ("garbage", b"\x00\xff\x16\x03\x01garbage"),
@@ -100,7 +100,7 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
         };
         assert_refused(what, refusal_of(&answer), Reason::Framing);
     }
-    // What is asked of somebody who does not lead.
+    // A follower refuses an append.
     let request = asked.right().await;
     let answers = append(&mut asked.follower, vec![request]).await;
     assert_refused(
@@ -108,7 +108,7 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
         refusal_of(&answers[0]),
         Reason::NotLeader,
     );
-    // One wrong append does not end the stream of those behind it.
+    // An invalid append does not end the stream for later appends.
     let (mut wrong, mut old) = (asked.right().await, asked.right().await);
     entry(&mut wrong).payload_crc ^= 1;
     entry(&mut old).epoch = 1;

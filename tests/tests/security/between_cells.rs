@@ -1,4 +1,4 @@
-//! A standby passes its clients on over TLS, and only cells get in that way.
+//! A standby forwards its clients over TLS, and only cells may use that port.
 
 use super::{SOON, certs};
 use redoubt_env::Env;
@@ -7,7 +7,7 @@ use redoubt_tests::{DevCluster, Options, Program, eventually, free_port};
 use std::io;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-/// The first line of the answer to `request`; empty if the connection is closed without one.
+/// Returns the first line of the reply to `request`. It is empty if the connection closes without a reply.
 async fn ask(net: &dyn Net, address: &str, request: &str) -> io::Result<String> {
     let mut conn = BufReader::new(net.connect(address).await?);
     conn.write_all(request.as_bytes()).await?;

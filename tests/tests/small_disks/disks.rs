@@ -1,13 +1,13 @@
-//! Small file systems of their own for the journal nodes of a cluster.
+//! Gives each journal node of a cluster its own small file system.
 
 use redoubt_tests::DevCluster;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Says to a test which file system it was given a namespace for.
+/// The variable that marks a test run inside its mount namespace, and names the file system type.
 const GIVEN: &str = "REDOUBT_SMALL_DISKS";
-/// What other programs have written to a node's disk.
+/// The file that stands for other programs' data on a node's disk.
 const OTHERS: &str = "lost+found/others";
 
 fn run(program: &str, args: &[&str]) -> Result<(), String> {
@@ -22,8 +22,8 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Runs the test called `test` again where it may mount file systems that nobody else sees, and that go when it ends; `true` in that
-/// run. That is ext4 in a file, or else, where this user may not mount one, a tmpfs of the same size.
+/// Runs the test called `test` again in a private mount namespace, whose mounts vanish when it ends. Returns `true` only inside that second
+/// run. The disks are ext4 images, or tmpfs of the same size if this user may not mount ext4.
 pub(super) fn is_given_disks(test: &str) -> bool {
     if std::env::var_os(GIVEN).is_some() {
         return true;
@@ -69,12 +69,12 @@ pub(super) fn is_given_disks(test: &str) -> bool {
     false
 }
 
-/// The directory of a node, and so of its disk.
+/// Returns a node's data directory, where its disk is mounted.
 pub(super) fn data(cluster: &DevCluster, node: &str) -> PathBuf {
     cluster.dir.join(node).join("data")
 }
 
-/// Moves a node to a disk of its own of so many MiB. Its reserve stays behind, as with any copy.
+/// Moves a node to its own disk of `mib` MiB. Its reserve is not copied, as with any copy.
 pub(super) async fn give_disk(cluster: &DevCluster, node: &str, mib: u32) {
     cluster.dev("stop", node).await;
     let (data, old) = (data(cluster, node), cluster.dir.join(format!("{node}.old")));
@@ -108,13 +108,13 @@ pub(super) async fn give_disk(cluster: &DevCluster, node: &str, mib: u32) {
     cluster.dev("start", node).await;
 }
 
-/// Bytes that are free on the disk that `dir` lies on.
+/// Returns the free bytes on the disk that holds `dir`.
 pub(super) fn free(dir: &Path) -> u64 {
     let told = rustix::fs::statvfs(dir).unwrap();
     told.f_bavail * told.f_frsize
 }
 
-/// Other programs fill a node's disk until so many bytes are free; for 0 they take all that there is, also what is left to root.
+/// Fills a node's disk, as another program would, until `leave` bytes are free. With 0, it also takes the space reserved for root.
 pub(super) fn fill(cluster: &DevCluster, node: &str, leave: u64) {
     let dir = data(cluster, node);
     let mut others = std::fs::OpenOptions::new();
@@ -122,11 +122,11 @@ pub(super) fn fill(cluster: &DevCluster, node: &str, leave: u64) {
     let (large, small) = (vec![b'o'; 256 * 1024], vec![b'o'; 1024]);
     while free(&dir) > leave + large.len() as u64 && others.write_all(&large).is_ok() {}
     while leave == 0 && others.write_all(&small).is_ok() {}
-    // What was only promised room has it now.
+    // Force the file system to allocate the blocks that it has only reserved.
     others.sync_all().unwrap();
 }
 
-/// Other programs give back what they have taken.
+/// Frees the space that `fill` took.
 pub(super) fn clear(cluster: &DevCluster, node: &str) {
     std::fs::remove_file(data(cluster, node).join(OTHERS)).unwrap();
 }

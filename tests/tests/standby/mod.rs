@@ -1,4 +1,4 @@
-//! A second proxy over a cluster's journal, for a server that a test chose; and an address that lies.
+//! Provides a second proxy on a cluster's journal, for a server of the test's choice, and a relay that can falsify replies.
 #![allow(
     unreachable_pub,
     clippy::expect_used,
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A journal with a replay, and nobody who serves; no replicas, whatever the options say.
+/// Starts a journal and a replay without a serving proxy. It has no replicas, whatever the options say.
 pub async fn unserved(options: Options) -> DevCluster {
     let options = Options {
         replicas: 0,
@@ -25,21 +25,21 @@ pub async fn unserved(options: Options) -> DevCluster {
     cluster
 }
 
-/// A `redoubt-proxy` in front of a server of the test's own.
+/// A `redoubt-proxy` in front of a server that the test chose.
 pub struct Standby {
-    /// Where clients connect.
+    /// The port for clients.
     pub port: u16,
     proxy: Program,
     dir: tempfile::TempDir,
 }
 
 impl Standby {
-    /// Starts it in front of the server on port `upstream`, whose replay is the cluster's or the one on port `replay`.
+    /// Starts a proxy in front of the server on port `upstream`. It uses the replay on port `replay`, or else the cluster's.
     pub async fn start(cluster: &DevCluster, upstream: u16, replay: Option<u16>) -> Standby {
         Self::start_with(cluster, upstream, replay, &[]).await
     }
 
-    /// The same with further arguments.
+    /// Like `start`, with extra arguments.
     pub async fn start_with(
         cluster: &DevCluster,
         upstream: u16,
@@ -50,7 +50,7 @@ impl Standby {
         Self::start_before(cluster, &upstream, replay, further).await
     }
 
-    /// The same in front of the server at the address `upstream`.
+    /// Like `start_with`, but `upstream` is a full address.
     pub async fn start_before(
         cluster: &DevCluster,
         upstream: &str,
@@ -79,15 +79,15 @@ impl Standby {
         Standby { port, proxy, dir }
     }
 
-    /// What it has logged.
+    /// Returns the proxy's log.
     pub fn log(&self) -> String {
         self.proxy.log()
     }
 
-    /// Waits until it has logged `words`.
+    /// Waits until the proxy has logged `words`.
     ///
     /// # Panics
-    /// When it has logged what it must not do instead, or nothing of both in time.
+    /// When it logs `not`, or does not log `words` in time.
     pub async fn says(&self, words: &str, not: &str) {
         eventually(words, SOON, || {
             let log = self.log();
@@ -97,46 +97,44 @@ impl Standby {
         .await;
     }
 
-    /// SIGTERM; returns how it ended, and what it has logged.
+    /// Stops the proxy with SIGTERM. Returns its exit status and its log.
     pub async fn stop(self) -> (std::process::ExitStatus, String) {
         let status = self.proxy.stop().await;
         let log = std::fs::read_to_string(self.dir.path().join("proxy.log"));
         (status, log.expect("its log"))
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the proxy.
     pub fn signal(&self, signal: rustix::process::Signal) {
         self.proxy.signal(signal);
     }
 
-    /// Ends it.
+    /// Kills the proxy.
     pub async fn kill(self) {
         self.proxy.kill().await;
         assert!(try_connect(self.port).await.is_err());
     }
 }
 
-/// Where an [`Interposed`] leads.
+/// How an [`Interposed`] handles its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// To the program on this port.
+    /// Forwards them to the program on this port.
     Through(u16),
-    /// Nowhere: a replica that asks is given a full sync that can't be loaded.
+    /// Answers a replica with a full sync that can't be loaded.
     BadSync { replid: String, offset: String },
 }
 
-/// An address in front of another one: what it passes on may be changed, and it can be led elsewhere, which cuts its
-/// connections.
+/// A relay in front of another address. It can change the replies that it forwards. Changing its mode cuts its connections.
 pub struct Interposed {
-    /// Where it listens.
+    /// The listening port.
     pub port: u16,
     mode: watch::Sender<Mode>,
     accepting: JoinHandle<()>,
 }
 
 impl Interposed {
-    /// Listens on loopback. Of `lies`, each first text is replaced by the second, of the same length, in what comes
-    /// back.
+    /// Listens on loopback. In replies, it replaces the first text of each pair in `lies` by the second, which must have the same length.
     pub async fn start(mode: Mode, lies: Vec<(String, String)>) -> Interposed {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("its address").port();
@@ -154,7 +152,7 @@ impl Interposed {
         }
     }
 
-    /// Leads elsewhere from now on.
+    /// Changes the mode and cuts the existing connections.
     pub fn lead_to(&self, mode: Mode) {
         self.mode.send_replace(mode);
     }
@@ -166,7 +164,7 @@ impl Drop for Interposed {
     }
 }
 
-/// One connection, as long as the mode stays. However it ends, both ends are closed.
+/// Serves one connection until the mode changes. Both sides are always closed at the end.
 async fn serve(near: TcpStream, mut mode: watch::Receiver<Mode>, lies: Vec<(String, String)>) {
     let now = mode.borrow_and_update().clone();
     let serving = async {
@@ -208,7 +206,7 @@ async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin,
     }
 }
 
-/// Shakes hands with a replica and gives it what is no RDB file; then nothing.
+/// Completes a replica's handshake, sends an invalid RDB file, and then sends nothing more.
 async fn bad_sync(mut replica: TcpStream, replid: &str, offset: &str) {
     let mut buf = vec![0; 4096];
     while let Ok(n @ 1..) = replica.read(&mut buf).await {

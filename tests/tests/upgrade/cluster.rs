@@ -1,4 +1,4 @@
-//! Three nodes and two cells, each of a version of its own.
+//! Runs three nodes and two cells, each with its own version.
 //!
 //! Both versions get the same command lines, so these use only flags that the earlier one knows.
 
@@ -145,7 +145,7 @@ impl Cluster {
         });
     }
 
-    /// The new server starts empty, so it has to load the journal's base.
+    /// Replaces a cell. The new server starts empty, so it has to load the journal's base.
     pub(super) async fn replace_cell(&mut self, cell: usize, version: &Version) {
         let Cell {
             proxy,
@@ -255,7 +255,7 @@ fn roles_if_healthy(status: &Value) -> Option<Roles> {
     })
 }
 
-/// Sends SIGTERM. The program must still run, and must end in order.
+/// Sends SIGTERM. The program must still run, and must exit cleanly.
 async fn stop(mut program: Program) {
     assert!(!program.has_ended(), "a program ended by itself");
     let log = program.log();

@@ -1,4 +1,4 @@
-//! `redoubt events`: who wrote when, and why that changed.
+//! `redoubt events`: shows the history of writers, and the reason for each change.
 
 mod actions;
 
@@ -11,10 +11,10 @@ use redoubt_env::Env;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Pause before another node is asked, when the one that told fails.
+/// The pause before another node is asked after a failure.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// An event, as `--output json` has it: one object a line.
+/// An event in the form of `--output json`, which prints one object per line.
 #[derive(Serialize)]
 struct Told {
     /// Absent for `default`.
@@ -29,7 +29,7 @@ struct Told {
     message: String,
 }
 
-/// What happened, in a word, whose doing it was, and in a sentence.
+/// Returns an event's name, the cell that caused it, and a sentence that describes it.
 fn said(what: &Happened) -> (&'static str, Option<&str>, String) {
     match what {
         Happened::Acquired {

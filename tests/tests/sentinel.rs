@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Where the cells speak Sentinel's protocol: three ports behind their own.
+/// Returns the cells' Sentinel ports. Each is the client port plus 3.
 fn ports(cluster: &DevCluster) -> [u16; 2] {
     ["proxy-1", "proxy-2"].map(|proxy| cluster.port(proxy) + 3)
 }
@@ -26,7 +26,7 @@ async fn two_cells() -> DevCluster {
     .await
 }
 
-/// Another cell takes over, in order.
+/// Hands over to the other cell.
 async fn hand_over(cluster: &DevCluster) {
     let endpoints = cluster.endpoints().join(",");
     eventually("a handover", SILENCE, || async {
@@ -74,7 +74,7 @@ async fn rusts_sentinel_client_finds_the_cell_that_serves() {
         .await;
         hand_over(&cluster).await;
     }
-    // Who asked for it was told of the change.
+    // The subscriber was notified of the switch.
     let told = String::from_utf8(heard.read(SILENCE).await.unwrap()).unwrap();
     let [first, second] = ["proxy-1", "proxy-2"].map(|proxy| format!("127.0.0.1 {}", cluster.port(proxy)));
     let changes = [
@@ -82,7 +82,7 @@ async fn rusts_sentinel_client_finds_the_cell_that_serves() {
         format!("mymaster {second} {first}"),
     ];
     assert!(changes.iter().any(|change| told.contains(change)), "{told}");
-    // They are on their way to the new master's history for a moment.
+    // The replicas need a moment to follow the new master's history.
     let until = Instant::now() + SILENCE;
     let replica = loop {
         match sentinel.async_replica_for("mymaster", None).await {

@@ -1,4 +1,4 @@
-//! `redoubt status`: nodes, leader, tail, writer, session and replicas.
+//! `redoubt status`: shows the nodes, leader, tail, writer, session and replicas.
 
 mod table;
 mod view;
@@ -18,11 +18,10 @@ use view::{Asked, Strays, View};
 const IF_WIPED: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
     --endpoints, and run `redoubt member replace`";
 
-/// Prints how the cluster is, as far as its nodes answer.
+/// Prints the cluster's state, as far as its nodes answer.
 ///
 /// # Errors
-/// When no node answers, or no quorum confirms the tail, or the nodes are not those of one cluster, the one that is asked for; what is
-/// known was printed then.
+/// When no node answers, no quorum confirms the tail, or a node belongs to another cluster. The known state is printed first.
 pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(), Failure> {
     let (endpoints, wanted, name) = (
         journal.endpoints.join(","),
@@ -88,7 +87,8 @@ fn note_wiped(asked: &[Asked]) {
     }
 }
 
-/// A node reports its status even for a journal that it lacks, so this asks whether a named journal exists.
+/// Fails if the named journal does not exist. This takes a separate request, because a node reports its status even for a journal that it
+/// lacks.
 async fn refuse_unknown(client: &Client) -> Result<(), Failure> {
     if client.journal().is_default() {
         return Ok(());
@@ -121,7 +121,7 @@ fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &
     } else if let Some(name) = &view.journal {
         format!("none of the nodes that answer serves journal {name}: see `redoubt journal list`")
     } else if let Some(wanted) = wanted {
-        // Bootstrapped, they would be another one.
+        // Don't suggest a bootstrap: it would create a different cluster.
         format!("none of the nodes that answer belongs to cluster {wanted}: did they lose their disks?")
     } else if answered == asked.len() {
         format!("the nodes are no cluster yet: redoubt bootstrap --endpoints {endpoints}\n{IF_WIPED}")

@@ -204,9 +204,22 @@ async fn design_1_cells_are_created_failed_over_changed_and_deleted() {
     assert_eq!(metrics.value("redoubt_operator_acting"), 1.0);
     assert!(metrics.value("redoubt_operator_tasks_total") >= 4.0);
 
+    let tls = &credentials(&lab, "admin")[..3];
+    let mut by_hand = Command::new(binary("redoubt"));
+    by_hand.args(["failover", "--journal", "orders", "--endpoints", &A2.at(7100)]);
+    output_of(by_hand.args(tls));
+    eventually("the record of a handover", PATIENCE, || async {
+        let events = lab.events().await;
+        let is_recorded = events
+            .iter()
+            .any(|event| event.why.contains("a1 has given its lease back"));
+        is_recorded.then_some(()).ok_or(format!("{events:#?}"))
+    })
+    .await;
+    settled_on_a1(&lab).await;
+
     roll_out_a_setting(&lab, "").await;
     delete(&lab, "", &["before", "during"]).await;
-    let tls = &credentials(&lab, "admin")[..3];
     let journals = output_of(
         Command::new(binary("redoubt"))
             .args(["journal", "list", "--endpoints", &A2.at(7100)])

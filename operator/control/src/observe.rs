@@ -53,6 +53,8 @@ pub(crate) enum Journal {
     Found {
         /// The cell that serves with a valid lease.
         writer: Option<String>,
+        /// The cell that gave its lease back before `writer` took over.
+        released_by: Option<String>,
         end: JournalEnd,
         /// The cells whose proxy has just reported to this journal.
         reporting: BTreeSet<String>,

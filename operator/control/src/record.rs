@@ -75,6 +75,7 @@ impl Record {
             writer,
             end,
             reporting,
+            ..
         } = &observed.journal
         {
             self.holds_data = true;

@@ -3,8 +3,9 @@
 use super::{Journal, Role};
 use crate::context::Context;
 use crate::record::JournalEnd;
-use redoubt_client::{Cell, Client, ClientError, NodeStatus, Reason, Writer};
+use redoubt_client::{Cell, Client, ClientError, Happened, NodeStatus, Reason, Writer};
 use redoubt_executor::Failure;
+use redoubt_types::Epoch;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub(super) struct JournalReader {
     nodes: CachedClient,
     /// Asking all nodes for their status would wait for a dead one.
     leader: CachedClient,
+    /// The result of [`released_by`] for the latest epoch.
+    released: Option<(Option<Epoch>, Option<String>)>,
 }
 
 #[derive(Default)]
@@ -96,6 +99,14 @@ impl JournalReader {
             .description
             .as_ref()
             .and_then(|newer| serving(&newer.writer));
+        let epoch = status.description.as_ref().and_then(|newer| newer.writer.epoch);
+        if self.released.as_ref().is_none_or(|(known, _)| *known != epoch) {
+            let asked = context
+                .env
+                .timeout(DESCRIBE_DEADLINE, released_by(leader, epoch))
+                .await;
+            self.released = asked.ok().and_then(Result::ok).map(|cell| (epoch, cell));
+        }
         let mut roles = roles(&status);
         let reporting = roles.keys().cloned().collect();
         roles.extend(
@@ -106,12 +117,27 @@ impl JournalReader {
         Ok(JournalView {
             journal: Journal::Found {
                 writer,
+                released_by: self.released.clone().and_then(|(_, cell)| cell),
                 end,
                 reporting,
             },
             roles,
         })
     }
+}
+
+/// The cell that gave its lease back before `epoch` began.
+async fn released_by(client: &Client, epoch: Option<Epoch>) -> Result<Option<String>, ClientError> {
+    let mut cell = None;
+    let read = client.events(0, false, |event| {
+        if let Happened::Acquired { from, given_back, .. } = event.what
+            && event.epoch == epoch
+        {
+            cell = from.filter(|_| given_back);
+        }
+        true
+    });
+    read.await.map(|()| cell)
 }
 
 /// The cell that serves with a valid lease.

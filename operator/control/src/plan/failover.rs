@@ -13,7 +13,12 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     let choice = match (&now.observed.journal, from) {
         _ if now.master.is_some() => return,
         (Journal::Missing | Journal::Unavailable(_), _) => return,
-        (Journal::Found { writer, .. }, _) => among_cells(now, writer.as_deref()),
+        (
+            Journal::Found {
+                writer, released_by, ..
+            },
+            _,
+        ) => among_cells(now, writer.as_deref(), released_by.as_ref()),
         (Journal::Unused, Some(from)) => among_servers(now, from),
         (Journal::Unused, None) => {
             fullest(now).map(|seen| (seen, "the instance has no master yet".to_owned()))
@@ -45,7 +50,7 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
 }
 
 /// Cells take over by themselves, usually before the operator has looked. Overruling them would interrupt the clients again.
-fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>) -> Choice<'a> {
+fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>, released_by: Option<&String>) -> Choice<'a> {
     let serving = writer
         .map(|name| {
             now.observed
@@ -60,7 +65,11 @@ fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>) -> Choice<'a> {
         ));
     }
     if let Some(serving) = serving {
-        return Ok((serving, format!("the master {from} has lost its lease")));
+        let why = match released_by == Some(from) {
+            true => format!("the master {from} has given its lease back: it has handed over, or has stopped"),
+            false => format!("the master {from} has lost its lease"),
+        };
+        return Ok((serving, why));
     }
     if now
         .observed

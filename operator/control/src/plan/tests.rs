@@ -103,6 +103,17 @@ fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
 }
 
 #[test]
+fn design_1_a_manual_failover_is_not_recorded_as_a_lost_lease() {
+    for (released_by, reason) in [(Some("a1"), "has handed over"), (None, "has lost its lease")] {
+        let mut world = World::new(true);
+        world.run(100);
+        (world.writer, world.released_by) = (Some("a2".to_owned()), released_by.map(str::to_owned));
+        let tasks = world.step().tasks;
+        assert!(tasks[0].1.contains(reason), "{tasks:?}");
+    }
+}
+
+#[test]
 fn h26_after_a_recovery_no_server_is_stopped_until_every_cell_has_joined() {
     // The record of an earlier release has no cluster id.
     for id in [None, Some("0".to_owned())] {

@@ -54,6 +54,7 @@ pub(super) struct World {
     pub(super) cluster: u32,
     pub(super) has_quorum: bool,
     pub(super) writer: Option<String>,
+    pub(super) released_by: Option<String>,
     pub(super) base: Option<BTreeSet<u64>>,
     pub(super) is_deleted: bool,
     starts: u64,
@@ -93,6 +94,7 @@ impl World {
             cluster: 0,
             has_quorum: true,
             writer: None,
+            released_by: None,
             base: None,
             is_deleted: false,
             starts: 0,
@@ -243,6 +245,7 @@ impl World {
             _ if !self.has_quorum => Journal::Unavailable("no quorum".to_owned()),
             Some(end) => Journal::Found {
                 writer: self.writer.clone(),
+                released_by: self.released_by.clone(),
                 end,
                 reporting: self
                     .units

@@ -88,7 +88,10 @@ impl Client {
                 use v1::watch_events_response::Event;
                 let message = events.message().await.map_err(|status| Fault::from(status).0);
                 match message.map(|message| message.map(|m| m.event)) {
-                    Ok(None) => return Ok(()),
+                    Ok(None) => {
+                        inner.nodes.health().answered(node);
+                        return Ok(());
+                    }
                     Ok(Some(Some(Event::Happened(event)))) => {
                         behind = event.number;
                         if !hear(convert::event(event)) {
@@ -97,10 +100,14 @@ impl Client {
                     }
                     Ok(Some(Some(Event::Refused(refused)))) => {
                         let refused = Refused::from_wire(&refused);
-                        if !matches!(refused.scope(), Scope::ThisNode | Scope::ThisNodeNow) {
-                            return Err(refused.into());
+                        match refused.scope() {
+                            Scope::Everywhere => return Err(refused.into()),
+                            // A removed node finds no quorum, but the others may. If all refuse, report that a retry can help.
+                            Scope::Now => refusal = Some(refused.into()),
+                            Scope::ThisNode | Scope::ThisNodeNow => {
+                                refusal = refusal.or(Some(refused.into()));
+                            }
                         }
-                        refusal = Some(refused.into());
                         break;
                     }
                     Ok(Some(None)) => {}

@@ -41,11 +41,14 @@ impl Level {
         }
     }
 
-    /// Returns the level as a filter. The response to SIGHUP is always logged. Libraries never log below `info`, where they show raw
-    /// traffic.
+    /// Returns the level as a filter. The response to SIGHUP and a node's admin actions are always logged. Libraries never log below
+    /// `info`, where they show raw traffic.
     pub(crate) fn directives(self) -> String {
         match self {
-            Level::Error | Level::Warn => format!("{},openraft=error,redoubt_config=info", self.name()),
+            Level::Error | Level::Warn => format!(
+                "{},openraft=error,redoubt_config=info,redoubt_journal::audit=info",
+                self.name()
+            ),
             _ => format!("info,openraft=error,redoubt={}", self.name()),
         }
     }

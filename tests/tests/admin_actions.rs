@@ -1,8 +1,11 @@
 //! Each admin action names its caller in the node's log and in `redoubt events`.
 
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{DevCluster, NodeSet, Options, Program, connect, eventually, redoubt_in, run};
+use redoubt_types::{HolderId, Offset};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -136,23 +139,34 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
     let (_, why) = says(&reader, &endpoints, "events --admin", 1).await;
     assert!(why.contains("an admin's certificate"), "{why}");
 
+    // An admin's program can't write the operator's state without a record.
+    says(&admin, &endpoints, "journal create operator", 0).await;
+    let config = ClientConfig {
+        endpoints: endpoints.split(',').map(str::to_owned).collect(),
+        journal: "operator".parse().unwrap(),
+        cluster: None,
+    };
+    let program = Client::new(admin.towards_nodes(&Env::real()).unwrap(), config);
+    let (holder, lease) = (HolderId::new(1).unwrap(), Duration::from_secs(2));
+    program.acquire(holder, "program", lease, SOON).await.unwrap();
+    let (table, _) = says(&admin, &endpoints, "events --journal operator", 0).await;
+    assert!(table.contains("become the writer (done)"), "{table}");
+
     let leader = cluster.leader().await;
     let mut nodes = cluster.of_kind("journal");
-    let follower = nodes
-        .remove(nodes.iter().position(|node| node.name != leader).unwrap())
-        .name;
-    says(&admin, &endpoints, &format!("member remove {follower}"), 0).await;
-    let remaining = format!("{},{}", nodes[0].address, nodes[1].address);
-    let (table, _) = says(&admin, &remaining, "events", 0).await;
+    let follower = nodes.remove(nodes.iter().position(|node| node.name != leader).unwrap());
+    says(&admin, &endpoints, &format!("member remove {}", follower.name), 0).await;
+    let removed_first = format!("{},{},{}", follower.address, nodes[0].address, nodes[1].address);
+    let (table, _) = says(&admin, &removed_first, "events", 0).await;
     assert!(
-        table.contains(&format!("remove the member {follower} (done)")),
+        table.contains(&format!("remove the member {} (done)", follower.name)),
         "{table}"
     );
 }
 
 #[tokio::test]
 async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_once() {
-    let mut nodes = NodeSet::start("").await;
+    let mut nodes = NodeSet::start("--log-level warn").await;
     let (plain, endpoints) = (ClusterTls::default(), nodes.endpoints());
     let words = ["events", "--follow", "--endpoints", &endpoints];
     let follower = Program::start("redoubt", &words, &nodes.dir().join("events"));
@@ -182,6 +196,19 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
         named.contains("set the quota") && !named.contains("bootstrap"),
         "{named}"
     );
+
+    let cluster = nodes.client("default").describe(SOON).await.unwrap().cluster;
+    let config = ClientConfig {
+        endpoints: endpoints.split(',').map(str::to_owned).collect(),
+        journal: "invented".parse().unwrap(),
+        cluster: Some(cluster),
+    };
+    let mut tail = Client::for_admin(Env::real(), config).tail(Offset::new(0), false);
+    tail.next().await.unwrap_err();
+    let logs: String = (0..3).map(|node| nodes.program(node).log()).collect();
+    assert!(logs.contains(r#"action="create the journal orders"#), "{logs}");
+    assert!(!logs.contains(r#"journal="invented""#), "{logs}");
+
     nodes.stop(0).await;
     let warning = format!("the admin actions of {} are missing", nodes.address(0));
     eventually(&warning, SOON, || async {

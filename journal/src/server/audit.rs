@@ -18,6 +18,8 @@ use tonic::{Request, Status};
 
 /// The longest text of an entry, in characters. The caller chooses parts of these texts.
 const TEXT_CHARS_MAX: usize = 300;
+/// The target of the log lines. `redoubt_config` enables it at every `log-level`.
+const LOG_TARGET: &str = "redoubt_journal::audit";
 
 pub(super) struct AuditLog {
     env: Env,
@@ -82,17 +84,23 @@ impl AuditLog {
         journal: &str,
         action: &str,
     ) -> Result<PendingAction<'_>, Status> {
-        let user_agent = request.metadata().get("user-agent");
-        let is_command =
-            user_agent.is_some_and(|agent| agent.as_bytes().starts_with(ADMIN_USER_AGENT.as_bytes()));
-        // The operator has an admin's certificate, and uses its own journal all the time.
-        let is_admin = journal != OPERATOR_JOURNAL && Access::of(request)?.is_admin_of(meant(journal));
-        match is_command || is_admin {
+        match is_command(request) || Access::of(request)?.is_admin_of(meant(journal)) {
             true => self.begin(request, journal, action),
-            false => Ok(PendingAction {
-                log: self,
-                entry: None,
-            }),
+            false => Ok(self.unrecorded()),
+        }
+    }
+
+    /// Like [`AuditLog::begin_if_admin`], for a request that the operator makes of its own journal all the time. The operator has an
+    /// admin's certificate, so only a command's request is recorded there.
+    pub(super) fn begin_unless_routine<T>(
+        &self,
+        request: &Request<T>,
+        journal: &str,
+        action: &str,
+    ) -> Result<PendingAction<'_>, Status> {
+        match journal == OPERATOR_JOURNAL && !is_command(request) {
+            true => Ok(self.unrecorded()),
+            false => self.begin_if_admin(request, journal, action),
         }
     }
 
@@ -103,7 +111,7 @@ impl AuditLog {
         journal: &str,
         action: &str,
     ) -> Result<(), Status> {
-        let read = self.begin_if_admin(request, journal, action)?;
+        let read = self.begin_unless_routine(request, journal, action)?;
         read.of_kind(Kind::Read).end(Outcome::Started);
         Ok(())
     }
@@ -133,6 +141,13 @@ impl AuditLog {
             run: self.run,
             actions: actions.collect(),
             ..Default::default()
+        }
+    }
+
+    fn unrecorded(&self) -> PendingAction<'_> {
+        PendingAction {
+            log: self,
+            entry: None,
         }
     }
 
@@ -181,6 +196,7 @@ impl Drop for PendingAction<'_> {
         if self.log.history().add(&entry) {
             // The log quotes each text field, and escapes its control characters.
             tracing::info!(
+                target: LOG_TARGET,
                 caller = entry.caller,
                 address = entry.address,
                 journal = entry.journal,
@@ -190,6 +206,12 @@ impl Drop for PendingAction<'_> {
             );
         }
     }
+}
+
+/// Whether the request says that it comes from an administrator's command.
+fn is_command<T>(request: &Request<T>) -> bool {
+    let user_agent = request.metadata().get("user-agent");
+    user_agent.is_some_and(|agent| agent.as_bytes().starts_with(ADMIN_USER_AGENT.as_bytes()))
 }
 
 fn shortened(text: &str) -> String {

@@ -32,9 +32,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The pause after a failure to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The other side of a connection. It has no certificate if the port has no TLS.
+/// The other side of a connection.
 #[derive(Clone)]
-pub(crate) struct Peer(Option<Caller>);
+pub(crate) struct Peer {
+    /// `None` if the port has no TLS.
+    caller: Option<Caller>,
+    address: String,
+}
 
 /// A connection that has passed the handshake and the limits.
 pub(crate) struct Admitted {
@@ -139,7 +143,10 @@ impl Admission {
             .map_err(|refusal| io::Error::other(refusal.to_string()))?;
         Ok(Admitted {
             conn,
-            peer: Peer(caller),
+            peer: Peer {
+                caller,
+                address: address.to_owned(),
+            },
             _slot,
         })
     }

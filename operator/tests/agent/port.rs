@@ -38,6 +38,10 @@ async fn design_1_actions_need_an_admin_and_the_client_checks_the_agent() {
     let agent = host.spawn(&tls("cell-127.0.1.1").variables(), &[]);
     host.answers().await;
     host.perform(remove("cache")).await;
+    wait_for("the caller in the log", || {
+        agent.log().contains(r#"caller="admin" address="127."#)
+    })
+    .await;
 
     let writer = Host::with_tls(&scratch, 1, &tls("cell-127.0.1.1"));
     writer.answers().await;

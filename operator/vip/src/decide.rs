@@ -12,9 +12,10 @@
 //!
 //! A voter needs no leader to answer, so an election changes no vote.
 //!
-//! After a handover the address stays for a short overlap, unannounced. Without the overlap, a client could connect while no host has
+//! After a handover of a cell the address stays for a short overlap, unannounced. Without the overlap, a client could connect while no host has
 //! the address, and TCP repeats a lost SYN only after a second.
 
+use crate::authority::Question;
 use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, OVERLAP, TALLY_EVERY};
 use redoubt_types::BootTime;
 use std::time::Duration;
@@ -93,7 +94,16 @@ pub(crate) fn tally(votes: &[Vote]) -> Verdict {
 }
 
 /// When the overlap with the next holder ends, given its end as of the last round. Only the master's return cancels an overlap.
-pub(crate) fn overlap_end(last: Option<BootTime>, verdict: Verdict, now: BootTime) -> Option<BootTime> {
+pub(crate) fn overlap_end(
+    question: &Question,
+    last: Option<BootTime>,
+    verdict: Verdict,
+    now: BootTime,
+) -> Option<BootTime> {
+    // Nothing fences a former master of plain Redis. It would accept writes during an overlap, and lose them.
+    if !matches!(question, Question::Writer(_)) {
+        return None;
+    }
     match verdict {
         Verdict::Here => None,
         Verdict::Elsewhere => last.or(Some(now.plus(OVERLAP))),

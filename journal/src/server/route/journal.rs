@@ -125,9 +125,13 @@ impl Journal for Router {
 
     async fn tail(&self, request: Request<v1::TailRequest>) -> Answer<Self::TailStream> {
         let copy = self.copy(&request, |r| &r.journal)?;
-        self.0
-            .audit
-            .record_read(&request, &request.get_ref().journal, "read the stream")?;
+        let r = request.get_ref();
+        // Otherwise a reader could flood the record with invented names.
+        if copy.journal.check(&r.cluster_id, &r.journal).is_ok() {
+            self.0
+                .audit
+                .record_read(&request, &r.journal, "read the stream")?;
+        }
         let answer = copy.journal.tail(request).await?;
         Ok(answer.map(|answers| copy.while_open(answers)))
     }
@@ -188,9 +192,10 @@ impl Journal for Router {
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> Answer<Self::GetBaseStream> {
         let copy = self.copy(&request, |r| &r.journal)?;
-        self.0
-            .audit
-            .record_read(&request, &request.get_ref().journal, "read a base")?;
+        let r = request.get_ref();
+        if copy.journal.check(&r.cluster_id, &r.journal).is_ok() {
+            self.0.audit.record_read(&request, &r.journal, "read a base")?;
+        }
         let answer = copy.journal.get_base(request).await?;
         Ok(answer.map(|answers| copy.while_open(answers)))
     }
@@ -202,7 +207,7 @@ impl Journal for Router {
             Some(_) => "adopt a server's dataset",
             None => "commit a base",
         };
-        let action = self.0.audit.begin_if_admin(&request, &r.journal, action)?;
+        let action = self.0.audit.begin_unless_routine(&request, &r.journal, action)?;
         let answer = copy
             .journal
             .commit_base(request)

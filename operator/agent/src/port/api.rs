@@ -45,7 +45,9 @@ impl Agent for Api {
 
 impl Api {
     async fn accept(&self, request: Request<PerformRequest>) -> Result<(), Status> {
-        self.authorize(&request, &request.get_ref().agent, Role::Admin)?;
+        let peer = self
+            .authorize(&request, &request.get_ref().agent, Role::Admin)?
+            .clone();
         let PerformRequest {
             epoch,
             task,
@@ -60,21 +62,30 @@ impl Api {
             Failure::Transient(why) => Status::unavailable(why),
         })?;
         let (verb, workload) = action.verb_and_workload();
-        tracing::info!(epoch, task, "accepted: {verb} {workload}");
+        let (caller, address) = (peer.caller.map(|caller| caller.name), peer.address);
+        // The log quotes each text field, and escapes its control characters.
+        tracing::info!(epoch, task, caller, address, "accepted: {verb} {workload}");
         Ok(())
     }
 
-    fn authorize<T>(&self, request: &Request<T>, agent: &str, needed: Role) -> Result<(), Status> {
-        match request.extensions().get() {
+    fn authorize<'a, T>(
+        &self,
+        request: &'a Request<T>,
+        agent: &str,
+        needed: Role,
+    ) -> Result<&'a Peer, Status> {
+        match request.extensions().get::<Peer>() {
             None => Err(Status::permission_denied("the caller is unknown")),
-            Some(Peer(Some(caller))) if !caller.may(needed) => Err(Status::permission_denied(format!(
+            Some(Peer {
+                caller: Some(caller), ..
+            }) if !caller.may(needed) => Err(Status::permission_denied(format!(
                 "{caller}; the request needs the role {needed} of all journals"
             ))),
             Some(_) if agent != self.name => Err(Status::failed_precondition(format!(
                 "this agent is {:?}, not {agent:?}",
                 self.name
             ))),
-            Some(_) => Ok(()),
+            Some(peer) => Ok(peer),
         }
     }
 

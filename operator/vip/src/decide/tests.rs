@@ -87,10 +87,21 @@ fn after_a_handover_the_address_stays_unannounced_until_the_overlap_ends() {
             &[(0, E, Keep), (100, H, Announce), (900, A, Keep)],
         ),
     ];
+    for plain in [
+        Question::Sentinel("cache".into()),
+        Question::Store("cache".into()),
+    ] {
+        assert_eq!(
+            overlap_end(&plain, None, Verdict::Elsewhere, at(0)),
+            None,
+            "{plain:?}"
+        );
+    }
+    let cell = Question::Writer("orders".parse().unwrap());
     for &(name, rounds) in rows {
         let mut end = None;
         for &(ms, vote, expected) in rounds {
-            end = overlap_end(end, tally(&[vote]), at(ms));
+            end = overlap_end(&cell, end, tally(&[vote]), at(ms));
             let holder = Situation {
                 announced: None,
                 overlap_end: end,

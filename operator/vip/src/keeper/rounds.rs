@@ -1,7 +1,7 @@
 //! The keeper's loop. Each round reads the interfaces, decides on every address and acts. It never waits for a voter.
 
 use super::{Settings, VirtualIp};
-use crate::authority::{Question, Watches};
+use crate::authority::Watches;
 use crate::decide::{Decision, Situation, Verdict, decide, overlap_end};
 use crate::kernel::Kernel;
 use crate::limits::{FAILURE_MEMORY, RENEW_EVERY, TALLY_EVERY};
@@ -145,13 +145,12 @@ impl Rounds {
         let announced = last
             .and_then(|last| last.announced)
             .filter(|_| verdict != Verdict::Elsewhere);
-        let overlap_end = match vip.authority.question {
-            // Sentinel demotes a former master only seconds later. The writes that it accepts meanwhile are lost.
-            Question::Sentinel(_) => None,
-            Question::Writer(_) | Question::Store(_) => {
-                overlap_end(last.and_then(|last| last.overlap_end), verdict, now)
-            }
-        };
+        let overlap_end = overlap_end(
+            &vip.authority.question,
+            last.and_then(|last| last.overlap_end),
+            verdict,
+            now,
+        );
         let situation = Situation {
             verdict,
             has_link: link.is_ok(),

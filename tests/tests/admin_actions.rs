@@ -5,7 +5,7 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{DevCluster, NodeSet, Options, Program, connect, eventually, redoubt_in, run};
-use redoubt_types::{HolderId, Offset};
+use redoubt_types::{HolderId, JournalName, Offset};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -143,7 +143,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
     says(&admin, &endpoints, "journal create operator", 0).await;
     let config = ClientConfig {
         endpoints: endpoints.split(',').map(str::to_owned).collect(),
-        journal: "operator".parse().unwrap(),
+        journal: JournalName::parse("operator").unwrap(),
         cluster: None,
     };
     let program = Client::new(admin.towards_nodes(&Env::real()).unwrap(), config);
@@ -200,7 +200,7 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
     let cluster = nodes.client("default").describe(SOON).await.unwrap().cluster;
     let config = ClientConfig {
         endpoints: endpoints.split(',').map(str::to_owned).collect(),
-        journal: "invented".parse().unwrap(),
+        journal: JournalName::parse("invented").unwrap(),
         cluster: Some(cluster),
     };
     let mut tail = Client::for_admin(Env::real(), config).tail(Offset::new(0), false);

@@ -2,6 +2,7 @@ use super::Decision::{Announce, Drop, Keep};
 use super::Vote::{Abstain as A, Elsewhere as E, Here as H, Silent as S};
 use super::*;
 use proptest::prelude::*;
+use redoubt_types::JournalName;
 use redoubt_types::limits::LEASE;
 
 fn at(ms: u64) -> BootTime {
@@ -97,7 +98,7 @@ fn after_a_handover_the_address_stays_unannounced_until_the_overlap_ends() {
             "{plain:?}"
         );
     }
-    let cell = Question::Writer("orders".parse().unwrap());
+    let cell = Question::Writer(JournalName::parse("orders").unwrap());
     for &(name, rounds) in rows {
         let mut end = None;
         for &(ms, vote, expected) in rounds {

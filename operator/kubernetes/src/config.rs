@@ -49,6 +49,9 @@ pub struct KubernetesConfig {
     pub peer_domain: Option<String>,
     /// How long DNS caches may keep a Pod's former address, if not 30 s. It matters only with `peer_domain`.
     pub dns_cache_seconds: Option<u32>,
+    /// Whether a Pod's first address is an IPv6 one.
+    #[serde(default)]
+    pub ipv6: bool,
     /// A Secret with variables for the replays, such as the credentials of an archive.
     pub replay_env_secret: Option<String>,
 }

@@ -20,11 +20,12 @@ const SECRET_DIR: &str = "/etc/redoubt/secret";
 const DNS_CACHE_SECONDS: u32 = 30;
 
 /// Starts the server `$0` with the password in the file `$1`, if that exists. The other arguments are lines of its configuration. The
-/// password reaches no command line and no disk.
+/// password reaches no command line and no disk. Like Redoubt's programs, the script drops a leading byte order mark.
 const START_SERVER: &str = r#"file=$1; shift
 printf '%s\n' "$@" > /run/redoubt/server.conf
 if [ -e "$file" ]; then
-  password=$(tr -d '\r\n' < "$file" | sed 's/[\\"]/\\&/g')
+  mark=$(printf '\357\273\277')
+  password=$(LC_ALL=C tr -d '\r\n' < "$file" | LC_ALL=C sed -e "s/^$mark//" -e 's/[\\"]/\\&/g')
   [ -n "$password" ] || { echo 'the password is empty' >&2; exit 1; }
   printf 'requirepass "%s"\nmasterauth "%s"\n' "$password" "$password" >> /run/redoubt/server.conf
 fi
@@ -113,18 +114,20 @@ impl Pod<'_> {
         let service = Part::HeadlessService.name(&self.spec.workload.name);
         let host = match &self.config.peer_domain {
             Some(domain) => format!("$(POD).{service}.{}.svc.{domain}", self.config.namespace),
+            None if self.config.ipv6 => "[$(POD_IP)]".to_owned(),
             None => "$(POD_IP)".to_owned(),
         };
+        let any = if self.config.ipv6 { "[::]" } else { "0.0.0.0" };
         let mut flags = vec![
-            ("listen", format!("0.0.0.0:{}", ports.proxy)),
+            ("listen", format!("{any}:{}", ports.proxy)),
             ("advertise", format!("{host}:{}", ports.proxy)),
             ("upstream", format!("127.0.0.1:{}", ports.server)),
             ("replay", format!("127.0.0.1:{}", ports.replay)),
-            ("metrics", format!("0.0.0.0:{}", ports.metrics)),
+            ("metrics", format!("{any}:{}", ports.metrics)),
             ("aside-dir", DATA_DIR.to_owned()),
         ];
         if self.tls_secret().is_some() && self.config.peer_domain.is_some() {
-            flags.push(("peer-listen", format!("0.0.0.0:{}", ports.peer)));
+            flags.push(("peer-listen", format!("{any}:{}", ports.peer)));
         }
         if self.server.secret.is_some() {
             flags.push(("upstream-password-file", password_file()));
@@ -229,7 +232,11 @@ impl Pod<'_> {
     fn plain_server(&self) -> Value {
         let mut server = self.stock_server(&[
             &format!("port {}", self.server.port),
-            "bind 0.0.0.0",
+            if self.config.ipv6 {
+                "bind 0.0.0.0 ::"
+            } else {
+                "bind 0.0.0.0"
+            },
             "protected-mode no",
             // Nothing listens there. The server waits until the operator gives it a role.
             "replicaof 127.0.0.1 0",

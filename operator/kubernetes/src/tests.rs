@@ -111,6 +111,26 @@ fn a_replay_requires_the_password_of_its_server() {
 }
 
 #[test]
+fn a_server_drops_the_byte_order_mark_of_its_password() {
+    let template = pod::template(&config(), &spec("plain", server())).unwrap();
+    let script = template["spec"]["containers"][0]["command"][2].as_str().unwrap();
+    let script = script
+        .replace("$$", "$")
+        .replace("/run/redoubt/server.conf", "/dev/stdout");
+    let line = r#"printf '\357\273\277a"b\r\n' | sh -ec "$0" true /dev/stdin"#;
+    for locale in ["C", "C.UTF-8"] {
+        let mut shell = std::process::Command::new("sh");
+        let ended = shell
+            .args(["-c", line, &script])
+            .env("LC_ALL", locale)
+            .output()
+            .unwrap();
+        let written = String::from_utf8(ended.stdout).unwrap();
+        assert!(written.contains(r#"requirepass "a\"b""#), "{locale}: {written:?}");
+    }
+}
+
+#[test]
 fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
     for (domain, seconds, after) in [
         (None, None, 0),
@@ -129,6 +149,26 @@ fn a_cells_probe_waits_for_dns_only_if_cells_use_names() {
             format!("/ready?caught-up&after={after}s")
         );
     }
+}
+
+#[test]
+fn pods_can_listen_on_ipv6() {
+    let config = KubernetesConfig {
+        ipv6: true,
+        ..config()
+    };
+    let cell = pod::template(&config, &spec("cell", json!({ "server": server() })))
+        .unwrap()
+        .to_string();
+    for flag in [
+        "--listen=[::]:6379",
+        "--metrics=[::]:6382",
+        "--advertise=[$(POD_IP)]:6379",
+    ] {
+        assert!(cell.contains(flag), "{flag}");
+    }
+    let plain = pod::template(&config, &spec("plain", server())).unwrap();
+    assert!(plain.to_string().contains("bind 0.0.0.0 ::"));
 }
 
 #[test]

@@ -34,8 +34,12 @@ journal:
   otherNodes: []
   # Whether this release makes the new nodes one cluster. With otherNodes, leave it on in one release only.
   bootstrap: true
-  # The bootstrap Job's volume, of the class below. It holds one line, which says that the cluster exists.
+  # true lets an upgrade create the cluster although the release has no bootstrap volume. Wiped nodes would become an empty cluster.
+  bootstrapOnUpgrade: false
+  # The bootstrap Job's volume. It holds one line, which says that the cluster exists.
   bootstrapStorage: 1Gi
+  # storageClass by default. Name another class if that one has only a static volume for each node.
+  bootstrapStorageClass: ""
   storage: 20Gi
   storageClass: ""
   # required: never two nodes on one host. preferred: only if there is no other host.
@@ -44,6 +48,8 @@ journal:
     requests:
       cpu: 500m
       memory: 512Mi
+  # true probes only a node's port, for an image whose nodes lack /ready. A roll-out then does not wait until a node has caught up.
+  tcpProbe: false
   # Further arguments of redoubt-journal.
   args: []
 
@@ -52,7 +58,7 @@ cells:
   enabled: true
   # One serves, the others stand by.
   count: 2
-  # The Secret whose key `password` the servers and replays require. The value must not end in a newline.
+  # The Secret whose key `password` the servers and replays require. The value must have no final newline and no byte order mark.
   # Without it, every pod of the cluster may use the data, and `redoubt status` warns.
   passwordSecret: ""
   # true lets the proxy see that its server has stopped, so a standby takes over within 5 s instead of 22 s.

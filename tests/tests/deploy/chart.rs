@@ -13,7 +13,7 @@ const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
 const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
 /// Values that take the other branches of the templates.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
-    ipv6=true,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    ipv6=true,journal.tcpProbe=true,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
     --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
 
@@ -53,17 +53,44 @@ fn build_metadata_in_the_charts_version_changes_nothing() {
 }
 
 #[test]
-fn the_bootstrap_job_stays_and_is_the_same_at_an_upgrade() {
+fn the_bootstrap_job_stays_and_an_upgrade_adds_it_only_if_allowed() {
     let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
     let job = |values| {
         resources(&install, values)
             .into_iter()
             .find(|resource| resource["kind"] == "Job")
-            .unwrap()
     };
-    let first = job("");
-    assert_eq!(job("--is-upgrade"), first);
+    let first = job("").unwrap();
+    // Without a cluster, `lookup` finds no record.
+    assert!(!render(&install, "--is-upgrade").contains("redoubt-bootstrap"));
+    assert_eq!(
+        job("--is-upgrade --set journal.bootstrapOnUpgrade=true").unwrap(),
+        first
+    );
     assert!(first["spec"]["ttlSecondsAfterFinished"].is_null());
+}
+
+#[test]
+fn the_bootstrap_record_can_have_its_own_storage_class() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    for (own, expected) in [("", "local"), ("shared", "shared")] {
+        let values = format!("--set journal.storageClass=local,journal.bootstrapStorageClass={own}");
+        let all = resources(&install, &values);
+        let record = all
+            .iter()
+            .find(|resource| resource["kind"] == "PersistentVolumeClaim");
+        assert_eq!(record.unwrap()["spec"]["storageClassName"], expected);
+    }
+}
+
+#[test]
+fn the_chart_can_run_an_image_of_the_last_release() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let yaml = render(&install, "--set journal.tcpProbe=true");
+    assert!(yaml.contains("path: /ready?caught-up&after=30s") && yaml.contains("tcpSocket:"));
+    for unknown in ["path: /caught-up", "or-others-down", "--listen-password-file"] {
+        assert!(!yaml.contains(unknown), "{unknown}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::deletion::remove_from;
 use super::failover::preference;
 use super::repair::restart_task;
 use super::{Plan, Situation};
-use crate::observe::Seen;
+use crate::observe::{Journal, Seen};
 use crate::task::{Cause, Target, Task};
 use redoubt_workload::ANSWER_LIFE;
 use std::time::Duration;
@@ -23,28 +23,37 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
             seen.name()
         ));
     }
-    let is_well =
-        |seen: &&Seen| seen.is_running() && (seen.is_replica() || now.is_master(seen)) && !is_unready(seen);
+    let is_working = |seen: &&Seen| seen.is_running() && (seen.is_replica() || now.is_master(seen));
     let staying: Vec<_> = now
         .observed
         .containers
         .iter()
         .filter(|seen| now.is_wanted(seen))
-        .filter(is_well)
+        .filter(is_working)
         .collect();
-    let is_complete = plan
+    let all_work = plan
         .tasks
         .iter()
         .all(|(task, _)| !matches!(task, Task::Deploy { .. }))
         && staying.len() == now.record.instance.containers.values().sum::<u32>() as usize;
-    let standbys: Vec<_> = staying.into_iter().filter(|seen| seen.is_replica()).collect();
+    let (unready, standbys): (Vec<&Seen>, Vec<&Seen>) = staying
+        .into_iter()
+        .filter(|seen| seen.is_replica())
+        .partition(is_unready);
+    let is_complete = all_work && unready.is_empty();
     let outdated = standbys.iter().find(|seen| seen.container.outdated);
     // Just after a restart, the report that a replica is well may be its predecessor's.
-    let is_steady = standbys.iter().all(|seen| seen.lasted >= ANSWER_LIFE);
+    let is_steady = standbys
+        .iter()
+        .chain(&unready)
+        .all(|seen| seen.lasted >= ANSWER_LIFE);
     let is_masters_turn = is_complete && is_steady && outdated.is_none() && master.container.outdated;
 
     move_master(now, master, &standbys, is_masters_turn, plan);
     if !is_complete {
+        if all_work && is_steady {
+            restart_unready(now, &unready, plan);
+        }
         return;
     }
     if let Some(seen) = outdated
@@ -65,6 +74,19 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     }
     if now.is_wanted(master) {
         remove_surplus(now, plan);
+    }
+}
+
+/// Earlier settings may be why a standby never gets ready, so it gets the new ones first. The journal has all of its data.
+/// While a standby is unready with the new settings, the others keep theirs.
+fn restart_unready(now: &Situation<'_>, unready: &[&Seen], plan: &mut Plan) {
+    let may_restart = matches!(now.observed.journal, Journal::Found { .. })
+        && unready.iter().all(|seen| seen.container.outdated);
+    if let Some(seen) = unready.first().filter(|_| may_restart) {
+        plan.add(
+            restart_task(seen, Cause::Outdated),
+            "it is not ready, and has earlier settings",
+        );
     }
 }
 

@@ -103,6 +103,22 @@ fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
 }
 
 #[test]
+fn standbys_that_never_get_ready_get_new_settings_first_and_one_at_a_time() {
+    let mut world = World::new(true);
+    world.run(100);
+    world.unready.extend(["a2", "west-0"].map(str::to_owned));
+    world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
+    assert_eq!(
+        world.run(999),
+        "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west; restart a2"
+    );
+    world.unready.remove("a2");
+    assert_eq!(world.run(999), "restart west-0");
+    world.unready.clear();
+    assert_eq!(world.run(99), "demote a1, promote a2; restart a1");
+}
+
+#[test]
 fn design_1_a_manual_failover_is_not_recorded_as_a_lost_lease() {
     for (released_by, reason) in [(Some("a1"), "has handed over"), (None, "has lost its lease")] {
         let mut world = World::new(true);

@@ -44,6 +44,23 @@ helm.sh/chart: {{ include "redoubt.versionLabel" (printf "%s-%s" .root.Chart.Nam
 {{ toYaml $own }}
 {{- end -}}
 
+{{/*
+Not empty if the release gets the bootstrap Job and its record. An upgrade that finds no record can't tell new nodes from wiped ones.
+It adds no record either, since the next upgrade would take an empty one for a failed install. `helm template` counts as an install.
+*/}}
+{{- define "redoubt.mayBootstrap" -}}
+{{- if .Values.journal.bootstrap -}}
+{{- if or .Release.IsInstall .Values.journal.bootstrapOnUpgrade -}}
+true
+{{- else -}}
+{{- $record := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-bootstrap" (include "redoubt.fullname" .)) -}}
+{{- if and $record (not ($record.metadata).deletionTimestamp) -}}
+true
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "redoubt.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end -}}

@@ -39,7 +39,7 @@ spec:
           memory: 32Mi
 {{- end }}
 
-{{- if .Values.journal.bootstrap }}
+{{- if include "redoubt.mayBootstrap" . }}
 {{- $of := dict "root" . "component" "bootstrap" }}
 {{- $name := printf "%s-bootstrap" (include "redoubt.fullname" .) }}
 {{- $pod := include "redoubt.bootstrapPod" . }}
@@ -52,7 +52,7 @@ metadata:
     {{- include "redoubt.labels" $of | nindent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
-  {{- with .Values.journal.storageClass }}
+  {{- with .Values.journal.bootstrapStorageClass | default .Values.journal.storageClass }}
   storageClassName: {{ . }}
   {{- end }}
   resources:

@@ -108,6 +108,11 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             {{- include "redoubt.tlsEnv" . | nindent 12 }}
+            {{- if .Values.cells.passwordSecret }}
+            # An image of an earlier release ignores the variable, but would refuse the flag.
+            - name: REDOUBT_REPLAY_LISTEN_PASSWORD_FILE
+              value: /etc/redoubt/secret/password
+            {{- end }}
           command:
             - redoubt-replay
             - --name=$(POD)
@@ -115,7 +120,6 @@ spec:
             - --endpoints={{ include "redoubt.endpoints" . }}
             - --compact-dir=/var/lib/redoubt
             {{- if .Values.cells.passwordSecret }}
-            - --listen-password-file=/etc/redoubt/secret/password
             - --replica-password-file=/etc/redoubt/secret/password
             {{- end }}
             {{- range .Values.cells.server.modules }}
@@ -221,9 +225,10 @@ spec:
             - name: metrics
               containerPort: 9121
           # Ready means that another cell may stop. A standby also waits until DNS caches have forgotten its former address.
+          # An image of an earlier release lacks the route /caught-up, and ignores this query.
           readinessProbe:
             httpGet:
-              path: /caught-up?after={{ include "redoubt.dnsCacheSeconds" . }}s
+              path: /ready?caught-up&after={{ include "redoubt.dnsCacheSeconds" . }}s
               port: metrics
             periodSeconds: 2
             timeoutSeconds: 2

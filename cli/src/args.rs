@@ -35,10 +35,10 @@ use std::time::Duration;
     name = "redoubt",
     version,
     after_help = "Exit codes: 0 done; 1 refused or failed; 2 the command line can't be understood, or verify could not \
-                  check; 3 nobody could answer in time; 130 killed by a second Ctrl-C."
+                  check; 3 nobody could answer in time; 130 interrupted by Ctrl-C."
 )]
 pub(crate) struct Args {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
     #[command(flatten)]
@@ -56,34 +56,34 @@ pub(crate) enum Command {
     Status {
         #[command(flatten)]
         journal: Journal,
-        /// How to print it.
+        /// The output format.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
     /// Print the journal, one command a line: txid, offset, time, name and arguments.
     ///
-    /// With --output json each line is an object: txid, offset, time, epoch, db, args, cut_off. An argument is a string, or, where its bytes
-    /// are no UTF-8, an object with one field, base64.
+    /// With --output json each line is an object: txid, offset, time, epoch, db, args, cut_off. An argument is a string. If its bytes are
+    /// not UTF-8, it is an object with one field, base64.
     Tail {
         #[command(flatten)]
         source: Source,
         /// Print from this offset on [default: the journal's beginning; with --follow its tail].
         #[arg(long, value_name = "OFFSET", value_parser = offset, conflicts_with = "since")]
         from: Option<Offset>,
-        /// Print what was captured at this time in UTC or later, such as 2026-11-23T09:00:00Z.
+        /// Print only commands captured at or after this time in UTC, such as 2026-11-23T09:00:00Z.
         #[arg(long, value_name = "TIME", value_parser = wall::parse)]
         since: Option<WallTime>,
-        /// Print what was captured at this time or before, and end there.
+        /// Print only commands captured at or before this time, then exit.
         #[arg(long, value_name = "TIME", value_parser = wall::parse, conflicts_with = "follow")]
         until: Option<WallTime>,
-        /// Go on with what is written later.
+        /// Keep printing new commands as they are written.
         #[arg(long)]
         follow: bool,
-        /// How to print it.
+        /// The output format.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Make a redis-server without keys and functions equal to the journal's tail.
+    /// Load the journal, up to its tail, into a redis-server that has no keys or functions.
     Rebuild {
         #[command(flatten)]
         source: Source,
@@ -91,21 +91,22 @@ pub(crate) enum Command {
         #[arg(long, value_name = "HOST:PORT", value_parser = server)]
         into: String,
     },
-    /// Bring back the dataset as of one moment: as an RDB file, as an empty server that becomes equal to it, or into a cluster that is in use.
+    /// Restore the dataset of a past moment to an RDB file, an empty server, or a cluster that is in use.
     ///
-    /// A moment is whole: a time means the last transaction that was stamped at or before it, an offset the last that ends at or before
-    /// it. How far back is a matter of the journal nodes' --retain-seconds and --retain-bytes. Keys whose time to live has passed since
-    /// are in an RDB, with their times: a server that loads it as a master drops them, as does a server that is restored into.
+    /// Only whole transactions are restored. A time selects the last transaction stamped at or before it, and an offset the last
+    /// transaction that ends at or before it. The journal nodes' --retain-seconds and --retain-bytes limit how far back you can go. An RDB
+    /// file includes keys that have expired since then, with their expiry times. A server drops those keys when it loads the file as a
+    /// master, and so does a server that you restore into.
     ///
-    /// After a FLUSHALL that nobody meant, --into redis://PROXY:PORT brings the keys back through the proxy, while it serves.
+    /// After an accidental FLUSHALL, --into redis://PROXY:PORT restores the keys through the proxy while it keeps serving.
     Restore {
         #[command(flatten)]
         source: Source,
         #[command(flatten)]
         to: To,
-        /// The server. HOST:PORT: one that is empty and nobody's, reachable without a password, which becomes equal to the journal at that
-        /// moment. redis://[[user]:password@]HOST[:PORT] (or rediss:// for TLS): one that is in use, a proxy of the running cluster for instance,
-        /// which is written to as by any client. It may hold no keys, unless --keep or --replace is said.
+        /// The server to restore into. HOST:PORT names an empty, unused server that needs no password. It becomes equal to the journal at
+        /// that moment. redis://[[user]:password@]HOST[:PORT] (or rediss:// for TLS) names a server that is in use, such as a proxy of the
+        /// running cluster. The command writes to it as an ordinary client. It must hold no keys, unless you pass --keep or --replace.
         #[arg(long, value_name = "HOST:PORT|URL", value_parser = destination, required_unless_present = "rdb", conflicts_with = "rdb")]
         into: Option<Destination>,
         /// The file, which must not exist.
@@ -116,11 +117,11 @@ pub(crate) enum Command {
         #[command(flatten)]
         scratch: Scratch,
     },
-    /// Take the dataset out of Redoubt, as a plain Redis loads it: an RDB file, or a directory for its append-only files.
+    /// Export the dataset for a plain Redis, as an RDB file or a directory of append-only files.
     Export {
         #[command(flatten)]
         source: Source,
-        /// What to make.
+        /// The format of the export.
         #[arg(long, value_enum, default_value = "rdb")]
         to: Export,
         /// The file or directory, which must not exist.
@@ -129,29 +130,30 @@ pub(crate) enum Command {
         #[command(flatten)]
         scratch: Scratch,
     },
-    /// Have a new journal begin with the dataset of a running Redis, which serves meanwhile.
+    /// Start a new journal from the dataset of a running Redis, which keeps serving.
     ///
-    /// The server is read as its replicas read it; its clients notice nothing, and nothing is promised to them yet. Once the journal is level
-    /// with it, a proxy in front of it (redoubt-proxy --upstream HOST:PORT) goes on, and this command ends. Run again after it was cut
-    /// short, it goes on as well.
+    /// The command reads the server as a replica would. The server's clients notice nothing, and their writes are not durable yet. Once the
+    /// journal has caught up, a proxy in front of the server (redoubt-proxy --upstream HOST:PORT) takes over, and this command exits. If
+    /// the command is interrupted, run it again to resume.
     Adopt {
         #[command(flatten)]
         journal: Journal,
         #[command(flatten)]
         server: Running,
-        /// Where what the server sends is kept until the journal has it: room for its RDB, and for what it writes meanwhile.
+        /// The directory that buffers the server's data until the journal has it. It needs space for the RDB and for the writes made
+        /// meanwhile.
         #[arg(long, value_name = "DIRECTORY", default_value = ".")]
         dir: PathBuf,
-        /// How fast the journal nodes are given the RDB at most, bytes a second.
+        /// The maximum rate at which the RDB is uploaded to the journal nodes, in bytes per second.
         #[arg(long, value_name = "N")]
         bytes_per_second: Option<NonZeroU64>,
     },
-    /// Check what journal nodes hold: a directory of one that does not run, or all nodes of a running cluster.
+    /// Check the data of journal nodes: the directory of a stopped node, or all nodes of a running cluster.
     ///
-    /// Of a directory nothing is changed. A running node reads all that it holds, repairs what it finds damaged, and
-    /// counts the journal's chain anew; all of them must come to the same.
+    /// Checking a directory changes nothing in it. A running node reads all its data, repairs any damage, and recomputes the journal's
+    /// chain. All nodes must compute the same chain.
     ///
-    /// Exit codes: 0 whole; 1 damaged; 2 not all could be checked.
+    /// Exit codes: 0 intact; 1 damaged; 2 some data could not be checked.
     Verify {
         /// The directory, as the node's --dir. All journals in it are checked.
         #[arg(required_unless_present = "endpoints", conflicts_with = "endpoints")]
@@ -162,14 +164,14 @@ pub(crate) enum Command {
         /// The journal.
         #[arg(long, default_value = "default", value_parser = JournalName::parse)]
         journal: JournalName,
-        /// Refuse any other running cluster than this one.
+        /// Refuse any running cluster except this one.
         #[arg(long, value_name = "CLUSTER-ID")]
         cluster: Option<ClusterId>,
-        /// How to print it.
+        /// The output format.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Make one cluster of new journal nodes; safe to run again.
+    /// Form a cluster from new journal nodes. Safe to run again.
     Bootstrap {
         #[command(flatten)]
         journal: Journal,
@@ -182,22 +184,22 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: JournalCommand,
     },
-    /// Change who is a member of the cluster.
+    /// List or change the members of the cluster.
     Member {
         #[command(subcommand)]
         command: MemberCommand,
     },
-    /// Go on when most of the journal's nodes are lost for good: say what the directory of one that is left holds, and make a new cluster of it.
+    /// Recover after most journal nodes are permanently lost: show what a surviving node's directory holds, and make a new cluster from it.
     ///
-    /// Without --force-new-cluster nothing is changed. While a majority of the nodes can be started, or has its disks, this is not needed:
-    /// `redoubt member replace` loses nothing.
+    /// Without --force-new-cluster nothing is changed. You don't need this command while a majority of the nodes can be started or still
+    /// have their disks. Use `redoubt member replace` then, which loses nothing.
     Recover(Recover),
-    /// Make a new base now: what the journal's editlogs come to, as one RDB on every node. The editlogs that it covers go, as the nodes'
-    /// retention allows.
+    /// Compact the journal's editlogs into a new base now: one RDB file on every node. The nodes then remove the editlogs that it covers,
+    /// as their retention allows.
     Compact {
         #[command(flatten)]
         journal: Journal,
-        /// How long to wait for it; 0s: not at all.
+        /// How long to wait for the new base. With 0s the command does not wait.
         #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
         timeout: Duration,
     },
@@ -205,17 +207,17 @@ pub(crate) enum Command {
     Events {
         #[command(flatten)]
         journal: Journal,
-        /// Go on with what happens later.
+        /// Keep printing new events as they happen.
         #[arg(long)]
         follow: bool,
         /// Include the administrators' actions in JSON too, and fail without the role admin.
         #[arg(long)]
         admin: bool,
-        /// How to print it.
+        /// The output format.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Have another cell take over, in order: writes stop for a moment, and clients connect again.
+    /// Hand over to another cell in an orderly way. Writes pause briefly, and clients reconnect.
     Failover {
         #[command(flatten)]
         journal: Journal,
@@ -223,16 +225,16 @@ pub(crate) enum Command {
         #[arg(long, value_name = "CELL")]
         to: Option<String>,
     },
-    /// Look into archives, which `redoubt-replay --archive` writes.
+    /// Inspect the archives that `redoubt-replay --archive` writes.
     Archive {
         #[command(subcommand)]
         command: ArchiveCommand,
     },
-    /// Make the certificates that a cluster's programs show each other.
+    /// Create the certificates with which a cluster's programs authenticate each other.
     ///
-    /// Each goes into a directory of its own, with who signed it, to be copied to its host: --cluster-ca ca.pem --cluster-cert cert.pem
-    /// --cluster-key key.pem there. Run again, it makes new ones by the same authority: for further hosts, or in the place of those that
-    /// end soon. ca-key.pem signs; no program needs it.
+    /// Each certificate gets its own directory, which also holds the authority's certificate. Copy the directory to its host, and pass
+    /// --cluster-ca ca.pem --cluster-cert cert.pem --cluster-key key.pem there. Run the command again to issue more certificates from the
+    /// same authority, for new hosts or to replace those that expire soon. ca-key.pem is the signing key; no program needs it.
     Certs(Certs),
     /// Run redoubt-operator: `redoubt operator plan` shows what it would do, and why.
     Operator {
@@ -286,31 +288,31 @@ pub(crate) enum Destination {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Into a server that is in use (--into redis://…)")]
 pub(crate) struct Merge {
-    /// What the server holds stays as it is: only keys that it lacks are restored.
+    /// Keep the server's existing keys, and restore only the keys that it lacks.
     #[arg(long, requires = "into", conflicts_with = "replace")]
     pub(crate) keep: bool,
-    /// A restored key takes the place of one that has its name; all other keys stay.
+    /// Overwrite existing keys that have the name of a restored key. All other keys stay.
     #[arg(long, requires = "into")]
     pub(crate) replace: bool,
-    /// Restores only what was in this database (can be repeated).
+    /// Restore only the keys of this database (can be repeated).
     #[arg(long, value_name = "N", requires = "into")]
     pub(crate) only_db: Vec<u32>,
-    /// Restores only keys whose names begin so (can be repeated).
+    /// Restore only keys whose names begin with this prefix (can be repeated).
     #[arg(long, value_name = "PREFIX", requires = "into", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) only_prefix: Vec<String>,
     /// A file whose only line is the password, which then need not be in the URL.
     #[arg(long, value_name = "FILE", requires = "into")]
     pub(crate) password_file: Option<PathBuf>,
-    /// PEM file with the certificates of who has signed the server's, for rediss://.
+    /// PEM file with the CA certificates that verify the server's certificate, for rediss://.
     #[arg(long, value_name = "FILE", requires = "into")]
     pub(crate) into_ca: Option<PathBuf>,
-    /// PEM file with a certificate to show to the server, and who has signed it.
+    /// PEM file with a client certificate for the server, and the certificates of its issuers.
     #[arg(long, value_name = "FILE", requires_all = ["into_key", "into_ca"])]
     pub(crate) into_cert: Option<PathBuf>,
     /// PEM file with the key of --into-cert.
     #[arg(long, value_name = "FILE", requires = "into_cert")]
     pub(crate) into_key: Option<PathBuf>,
-    /// Where the dataset is made before it is sent, which takes room for its RDB [default: the current directory].
+    /// The directory where the dataset is built before it is sent. It needs space for the RDB [default: the current directory].
     #[arg(long, value_name = "DIRECTORY", requires = "into")]
     pub(crate) dir: Option<PathBuf>,
 }
@@ -341,15 +343,15 @@ impl Merge {
 /// The server that makes an RDB.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Scratch {
-    /// The program of the scratch server that makes an RDB: of the same make as the servers of the cluster, and no older.
+    /// The server program that builds the RDB. It must be the same product as the cluster's servers, and at least as new.
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
     pub(crate) redis_server: PathBuf,
-    /// A module that it loads (can be repeated).
+    /// A module for that server to load (can be repeated).
     #[arg(long, value_name = "PATH")]
     pub(crate) redis_module: Vec<PathBuf>,
 }
 
-/// A server that runs, and how it is spoken to.
+/// A running server, and how to connect to it.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Running {
     /// The server: HOST:PORT, or unix:PATH.
@@ -366,21 +368,21 @@ pub(crate) struct Running {
     /// A file whose only line is that user's password.
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
-    /// Speak TLS; who must have signed the server's certificate stands in this PEM file.
+    /// Use TLS, and verify the server's certificate with the CA certificates in this PEM file.
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
 }
 
-/// What a plain Redis loads.
+/// The formats that a plain Redis loads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Export {
     /// One file.
     Rdb,
-    /// A directory, to be its `appenddirname`.
+    /// A directory to use as the server's `appenddirname`.
     Aof,
 }
 
-/// Which journal is meant.
+/// The flags that select a journal.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Journal {
     /// The journal's nodes: HOST:PORT,HOST:PORT,…
@@ -396,12 +398,12 @@ pub(crate) struct Journal {
     /// The journal.
     #[arg(long, default_value = "default", value_parser = JournalName::parse)]
     pub(crate) journal: JournalName,
-    /// Refuse any other cluster than this one.
+    /// Refuse any cluster except this one.
     #[arg(long, value_name = "CLUSTER-ID")]
     pub(crate) cluster: Option<ClusterId>,
 }
 
-/// What is read: a journal's nodes, or an archive of it.
+/// The source to read: a journal's nodes, or its archive.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Source {
     /// The journal's nodes: HOST:PORT,HOST:PORT,…
@@ -414,14 +416,14 @@ pub(crate) struct Source {
         value_parser = parse_address
     )]
     pub(crate) endpoints: Vec<String>,
-    /// Read this archive instead, for which no node has to be there: a directory, s3://bucket/path, gs://bucket/path or
+    /// Read this archive instead of the nodes, which need not be running: a directory, s3://bucket/path, gs://bucket/path or
     /// az://container/path.
     #[arg(long, value_name = "URL")]
     pub(crate) archive: Option<String>,
     /// The journal.
     #[arg(long, default_value = "default", value_parser = JournalName::parse)]
     pub(crate) journal: JournalName,
-    /// Refuse any other cluster than this one.
+    /// Refuse any cluster except this one.
     #[arg(long, value_name = "CLUSTER-ID")]
     pub(crate) cluster: Option<ClusterId>,
 }
@@ -434,29 +436,29 @@ pub(crate) enum ArchiveCommand {
         #[command(flatten)]
         of: Archived,
     },
-    /// Read all of an archive: each object's checksum, whether the stream goes on from object to object and through each base, and
-    /// whether each base's RDB is what its manifest says.
+    /// Check a whole archive: each object's checksum, that the stream is continuous across objects and bases, and that each base's RDB
+    /// matches its manifest.
     ///
-    /// Exit codes: 0 whole; 1 damaged; 2 not all could be checked.
+    /// Exit codes: 0 intact; 1 damaged; 2 some data could not be checked.
     Verify {
         #[command(flatten)]
         of: Archived,
     },
 }
 
-/// Which archive is meant.
+/// The arguments that select an archive.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Archived {
-    /// Where it is: a directory, s3://bucket/path, gs://bucket/path or az://container/path.
+    /// The archive's location: a directory, s3://bucket/path, gs://bucket/path or az://container/path.
     #[arg(value_name = "URL")]
     pub(crate) url: String,
     /// The journal.
     #[arg(long, default_value = "default", value_parser = JournalName::parse)]
     pub(crate) journal: JournalName,
-    /// The cluster, where there are archives of several.
+    /// The cluster, if the location holds archives of several clusters.
     #[arg(long, value_name = "CLUSTER-ID")]
     pub(crate) cluster: Option<ClusterId>,
-    /// How to print it.
+    /// The output format.
     #[arg(long, value_enum, default_value = "table")]
     pub(crate) output: Output,
 }

@@ -13,14 +13,14 @@ use std::path::PathBuf;
 /// The lowest upload rate, in bytes per second, that nodes do not treat as stuck.
 const RATE_MIN: u64 = 64 * 1024;
 
-/// Whether to.
+/// The value of a flag that turns a feature on or off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Switch {
     On,
     Off,
 }
 
-/// Folding.
+/// The compaction flags.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Compaction")]
 pub(crate) struct Folding {

@@ -8,16 +8,16 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 /// The prefix that marks an organization in a certificate's subject as a role.
 pub(crate) const PREFIX: &str = "redoubt:";
 
-/// What somebody may do, from the least to the most; an administrator may do what a writer may, and that what a reader may.
+/// A caller's rights. An administrator has all rights of a writer, and a writer has all rights of a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Role {
-    /// Read the journal.
+    /// May read the journal.
     Reader,
-    /// And write it: a cell, whose replay also makes bases.
+    /// May read and write the journal. This is the role of a cell, whose replay also makes bases.
     Writer,
-    /// And change who is a member, and all else.
+    /// May read, write, change the members, and run all other administrative commands.
     Admin,
-    /// A journal node: it may read, and speak to other nodes as one of them. No other role may.
+    /// A journal node. It may read, and make the calls between nodes, which no other role may make.
     Node,
 }
 

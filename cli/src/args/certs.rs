@@ -3,22 +3,23 @@
 use redoubt_types::JournalName;
 use std::path::PathBuf;
 
-/// Which certificates are made.
+/// The certificates to create or revoke.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Certs {
-    /// Where to.
+    /// The directory for the certificates.
     #[arg(value_name = "DIRECTORY")]
     pub(crate) dir: PathBuf,
-    /// For a journal node, by all names and addresses that others reach it at, such as journal-1.example,10.0.0.3 (can be repeated).
+    /// Create a certificate for a journal node. List all names and addresses that others reach it at, such as journal-1.example,10.0.0.3
+    /// (can be repeated).
     #[arg(long, value_name = "HOST,…")]
     pub(crate) node: Vec<String>,
-    /// For a cell: its proxy and its replay, which write the journal (can be repeated).
+    /// Create a certificate for a cell, whose proxy and replay write the journal (can be repeated).
     #[arg(long, value_name = "HOST,…")]
     pub(crate) cell: Vec<String>,
-    /// For whoever only reads, such as a replay in client mode (can be repeated).
+    /// Create a certificate for a program or person that only reads, such as a replay in client mode (can be repeated).
     #[arg(long, value_name = "NAME")]
     pub(crate) reader: Vec<String>,
-    /// For a person who may do everything (can be repeated) [default: admin, if the authority is new].
+    /// Create a certificate for an administrator, who may do everything (can be repeated) [default: admin, if the authority is new].
     #[arg(long, value_name = "NAME")]
     pub(crate) admin: Vec<String>,
     /// Limit the certificates of --cell, --reader and --admin to these journals [default: all journals].
@@ -27,7 +28,7 @@ pub(crate) struct Certs {
     /// Revoke the certificate in this file, before any new certificate is signed (can be repeated).
     #[arg(long, value_name = "FILE")]
     pub(crate) revoke: Vec<PathBuf>,
-    /// For how many days.
+    /// How many days the certificates are valid.
     #[arg(long, value_name = "N", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=7300))]
     pub(crate) days: u32,
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Whole clusters on one machine.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start a cluster, supervise it, and stop it in order at Ctrl-C.
+    /// Start a cluster and supervise it. Ctrl-C shuts it down cleanly.
     ///
     /// For --port-base B the proxy listens on B, the journal nodes on B+101 …, the master on B+201, the replicas
     /// on B+211 …, the replay on B+301; all of them on 127.0.0.1 only.
@@ -32,14 +32,14 @@ pub(crate) enum DevCommand {
         #[command(flatten)]
         dir: Dir,
     },
-    /// Stop everything in order, also what a killed `dev up` left running.
+    /// Shut everything down cleanly, including processes that a killed `dev up` left running.
     Down {
         #[command(flatten)]
         dir: Dir,
     },
 }
 
-/// Where a cluster lies.
+/// The location of a cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Dir {
     /// The cluster's directory.
@@ -47,7 +47,7 @@ pub(crate) struct Dir {
     pub(crate) dir: PathBuf,
 }
 
-/// What `dev up` takes.
+/// The flags of `dev up`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Up {
     #[command(flatten)]
@@ -67,22 +67,22 @@ pub(crate) struct Up {
     /// Cells: servers that can take over, each with a proxy and a replay of its own.
     #[arg(long, value_name = "N", default_value_t = 1)]
     cells: u16,
-    /// Have all of them speak TLS to the journal's nodes, with certificates made for it in DIR/tls.
+    /// Use TLS for all connections to the journal nodes, with certificates generated in DIR/tls.
     #[arg(long)]
     tls: bool,
-    /// When a component that died is started again: a duration, or never.
+    /// How long to wait before restarting a component that died: a duration, or never.
     #[arg(long, value_name = "DURATION|never", default_value = "1s", value_parser = restart)]
     restart: Restart,
-    /// How long everything may take to be healthy.
+    /// How long to wait for all components to become healthy.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
     timeout: Duration,
     /// The redis-server to use [default: the one on the PATH].
     #[arg(long, value_name = "PATH")]
     redis_server: Option<PathBuf>,
-    /// A further argument for all components of a kind, such as `--arg master=--maxmemory --arg master=100mb`.
+    /// An extra argument for all components of a kind, such as `--arg master=--maxmemory --arg master=100mb`.
     #[arg(long, value_name = "KIND=ARG", value_parser = further)]
     arg: Vec<(Kind, OsString)>,
-    /// How to print what happens.
+    /// The output format.
     #[arg(long, value_enum, default_value = "table")]
     output: Output,
 }

@@ -21,7 +21,7 @@ pub(crate) enum JournalCommand {
         names: Vec<JournalName>,
         #[command(flatten)]
         limits: Limits,
-        /// How long each journal may take.
+        /// How long to wait for each journal.
         #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
         timeout: Duration,
         #[command(flatten)]
@@ -31,7 +31,7 @@ pub(crate) enum JournalCommand {
     List {
         #[command(flatten)]
         nodes: Journal,
-        /// How to print it.
+        /// The output format.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },

@@ -7,75 +7,76 @@ use clap::Subcommand;
 use redoubt_client::parse_address;
 use std::time::Duration;
 
-/// Changes of members.
+/// The commands that list and change members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Show the members, and how each follows the leader.
+    /// Show the members, and how well each keeps up with the leader.
     List {
         #[command(flatten)]
         journal: Journal,
-        /// How to print it.
+        /// The output format.
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Take in one more node. Safe to run again.
+    /// Add a node to the cluster. Safe to run again.
     ///
-    /// The node runs already, on a new directory and under a name of its own. It learns the journal while the others serve, and only then
-    /// votes.
+    /// The node must already be running, with a new directory and a unique name. It copies the journal while the others serve, and only
+    /// then becomes a voter.
     Add {
         #[command(flatten)]
         journal: Journal,
         /// The new node.
         #[arg(value_name = "NEW-HOST:PORT", value_parser = parse_address)]
         new: String,
-        /// How long it may take.
+        /// How long to wait for the change.
         #[arg(long, value_name = "DURATION", default_value = "60m", value_parser = duration::parse)]
         timeout: Duration,
     },
-    /// Take a member out. Safe to run again.
+    /// Remove a member from the cluster. Safe to run again.
     ///
-    /// Refused when the rest would be no majority that answers. The node itself is left running, and has to be ended afterwards.
+    /// The command is refused unless a majority of the remaining members respond. The removed node keeps running, so stop it afterwards.
     Remove {
         #[command(flatten)]
         journal: Journal,
-        /// The member that goes, by its name or id in `redoubt member list`.
+        /// The member to remove, by its name or id in `redoubt member list`.
         #[arg(value_name = "NAME")]
         name: String,
-        /// How long it may take.
+        /// How long to wait for the change.
         #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
         timeout: Duration,
     },
-    /// Tell the cluster that a member is reached elsewhere. Safe to run again.
+    /// Record a member's new address. Safe to run again.
     ///
-    /// A node that is started with another --listen does that by itself, as long as it finds one of the others where it was.
+    /// A node that starts with a different --listen does this by itself, as long as it can reach another member at that member's known
+    /// address.
     Move {
         #[command(flatten)]
         journal: Journal,
         /// The member, by its name or id in `redoubt member list`.
         #[arg(value_name = "NAME")]
         name: String,
-        /// Where it runs by now.
+        /// The member's new address.
         #[arg(value_name = "HOST:PORT", value_parser = parse_address)]
         to: String,
-        /// How long it may take.
+        /// How long to wait for the change.
         #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
         timeout: Duration,
     },
-    /// Put an empty node in the place of one that is dead or lost its disk. Safe to run again.
+    /// Replace a member that is dead or has lost its disk with an empty node. Safe to run again.
     ///
-    /// The new node runs already, on a new directory; it may have the old one's name and address, of which it is another incarnation
-    /// all the same. It learns the journal while the others serve, and only then votes. See to it that the old node does not run: it is
-    /// no member any more.
+    /// The new node must already be running, with a new directory. It may reuse the old node's name and address, but it has a new node id.
+    /// It copies the journal while the others serve, and only then becomes a voter. Make sure that the old node does not run, because it is
+    /// no longer a member.
     Replace {
         #[command(flatten)]
         journal: Journal,
-        /// The member that goes, by its name in `redoubt status`.
+        /// The member to replace, by its name in `redoubt status`.
         #[arg(value_name = "OLD")]
         old: String,
         /// The new node.
         #[arg(value_name = "NEW-HOST:PORT", value_parser = parse_address)]
         new: String,
-        /// How long it may take.
+        /// How long to wait for the change.
         #[arg(long, value_name = "DURATION", default_value = "60m", value_parser = duration::parse)]
         timeout: Duration,
     },

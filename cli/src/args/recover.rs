@@ -4,22 +4,22 @@ use crate::output::Output;
 use redoubt_client::parse_address;
 use std::path::PathBuf;
 
-/// What is left, and what becomes of it.
+/// The surviving directories, and what to do with them.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The data directory of a node that is left, and those of others that are, to compare them. No node may run on them.
+    /// The data directory of a surviving node, followed by those of any other survivors to compare it with. No node may be running on them.
     #[arg(value_name = "DIRECTORY", required = true)]
     pub(crate) dirs: Vec<PathBuf>,
-    /// Make the node of the first directory a new cluster of its own. What the lost nodes acknowledged without it is lost.
+    /// Make the first directory's node a new cluster of one node. Writes that the lost nodes acknowledged without this node are lost.
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
-    /// Where that node will listen [default: where it did].
+    /// The address that this node will listen on [default: where it listened before].
     #[arg(long, value_name = "HOST:PORT", requires = "force_new_cluster", value_parser = parse_address)]
     pub(crate) address: Option<String>,
-    /// Do it although more would be lost than has to be; without this, the command refuses, and says what.
+    /// Continue even if more data would be lost than necessary. Without this flag the command refuses, and says what would be lost.
     #[arg(long, requires = "force_new_cluster")]
     pub(crate) accept_loss: bool,
-    /// How to print it.
+    /// The output format.
     #[arg(long, value_enum, default_value = "table")]
     pub(crate) output: Output,
 }

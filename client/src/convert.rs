@@ -73,6 +73,9 @@ pub(crate) fn cell(c: &v1::Cell) -> Result<Cell, InvalidField> {
         settings: c.settings.iter().map(|text| printable(text)).collect(),
         sentinel: printable(&c.sentinel),
         stale_reads: printable(&c.stale_reads),
+        tls_address: printable(&c.tls_address),
+        tls_sentinel: printable(&c.tls_sentinel),
+        tls_stale_reads: printable(&c.tls_stale_reads),
         warnings: c.warnings.iter().map(|text| printable(text)).collect(),
         upstream: c.upstream.clone().map(upstream),
     })
@@ -89,6 +92,9 @@ pub(crate) fn cell_to(c: &Cell) -> v1::Cell {
         settings: c.settings.clone(),
         sentinel: c.sentinel.clone(),
         stale_reads: c.stale_reads.clone(),
+        tls_address: c.tls_address.clone(),
+        tls_sentinel: c.tls_sentinel.clone(),
+        tls_stale_reads: c.tls_stale_reads.clone(),
         warnings: c.warnings.clone(),
         upstream: c.upstream.clone().map(upstream_to),
     }

@@ -89,6 +89,12 @@ pub struct Cell {
     pub sentinel: String,
     /// Its stale-reads port, `host:port`; empty if it has none that other hosts can reach.
     pub stale_reads: String,
+    /// Its TLS port for clients, `host:port`; empty if it has none that other hosts can reach.
+    pub tls_address: String,
+    /// The TLS counterpart of [`Cell::sentinel`].
+    pub tls_sentinel: String,
+    /// The TLS counterpart of [`Cell::stale_reads`].
+    pub tls_stale_reads: String,
     /// Its unsafe settings, and other problems that don't keep it from serving. A sentence each.
     pub warnings: Vec<String>,
     /// Its server, while that is the master or a replica whose link is up.

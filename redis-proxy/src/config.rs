@@ -3,6 +3,8 @@
 mod announced;
 mod open_files;
 
+pub(crate) use announced::TlsAddresses;
+
 use crate::upstream::{DEFAULT_USER, Login, Upstream};
 use clap::Parser;
 use redoubt_client::{parse_address, parse_listed_address, refuse_url};
@@ -145,8 +147,7 @@ pub struct Config {
     #[arg(long, value_name = "HOST:PORT", value_parser = refuse_url, env = "REDOUBT_SENTINEL")]
     pub sentinel: Option<String>,
 
-    /// Address for Sentinel clients that use TLS, with the certificates of --tls-listen. These clients are told the TLS ports. All cells
-    /// must use the same TLS ports, each on the host that it advertises.
+    /// Address for Sentinel clients that use TLS, with the certificates of --tls-listen. These clients are told the TLS ports.
     #[arg(long, value_name = "HOST:PORT", requires = "tls_listen", value_parser = parse_address)]
     pub sentinel_tls_listen: Option<String>,
 

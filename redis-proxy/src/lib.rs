@@ -168,6 +168,9 @@ async fn run_until(
         ..Options::from(&config)
     };
     let reached_at = config.reached_at(&address);
+    config
+        .check_tls_sentinel(reached_at.as_deref())
+        .map_err(Error::Config)?;
     if reached_at.is_none() {
         tracing::warn!(
             "other cells can't pass clients on to this one: --advertise says where they would reach it"
@@ -178,7 +181,7 @@ async fn run_until(
         token_file: config.metrics_token_file.clone(),
         ports: ports.clone(),
     });
-    let (sentinel_master, sentinel_at) = (config.sentinel_master.clone(), config.sentinel_at());
+    let (sentinel_master, sentinel_at) = (config.sentinel_master.clone(), config.own_sentinel());
     let name = config.name.clone();
     let age_max = config.stale_reads_max();
     let (server, replay) = (upstream.clone(), config.replay.clone());

@@ -27,6 +27,9 @@ async fn commands_show_the_control_characters_of_a_peer_escaped() {
         upstream: None,
         sentinel: TEXT.to_owned(),
         stale_reads: TEXT.to_owned(),
+        tls_address: TEXT.to_owned(),
+        tls_sentinel: TEXT.to_owned(),
+        tls_stale_reads: TEXT.to_owned(),
     };
     let replicas = [ReplicaReport {
         address: TEXT.to_owned(),

@@ -191,6 +191,9 @@ fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     within("cell.server", &cell.server, NAME_BYTES_MAX)?;
     within("cell.unfit", &cell.unfit, SENTENCE_BYTES_MAX)?;
     within("cell.stale_reads", &cell.stale_reads, ADDRESS_BYTES_MAX)?;
+    within("cell.tls_address", &cell.tls_address, ADDRESS_BYTES_MAX)?;
+    within("cell.tls_sentinel", &cell.tls_sentinel, ADDRESS_BYTES_MAX)?;
+    within("cell.tls_stale_reads", &cell.tls_stale_reads, ADDRESS_BYTES_MAX)?;
     for (field, list) in [
         ("cell.settings", &cell.settings),
         ("cell.warnings", &cell.warnings),

@@ -21,8 +21,8 @@ impl ReaderPorts {
     pub(crate) async fn open(env: &Env, config: &Config, tls: Option<&TlsServer>) -> Result<Self, Error> {
         let mut sentinel = Vec::new();
         for (address, tls, ports) in [
-            (&config.sentinel, None, config.plain_sentinel_ports()),
-            (&config.sentinel_tls_listen, tls, config.tls_sentinel_ports()),
+            (&config.sentinel, None, Ports::Plain),
+            (&config.sentinel_tls_listen, tls, Ports::Tls),
         ] {
             if let Some(address) = address {
                 let listener = listen(env, config, address, tls).await?;

@@ -52,6 +52,8 @@ pub(crate) struct Reporter {
     pub(crate) sentinel: String,
     /// The address of the stale-reads port.
     pub(crate) stale_reads: String,
+    /// The addresses of the TLS ports.
+    pub(crate) tls: crate::config::TlsAddresses,
     /// How the proxy reaches the server.
     pub(crate) upstream: Upstream,
     pub(crate) whereabouts: watch::Sender<Whereabouts>,
@@ -175,6 +177,11 @@ impl Reporter {
                 catch_up = CatchUp::default();
             }
             now.has_caught_up = now.is_fed && catch_up.check(&self.client, now.offset, EVERY).await;
+            // The Sentinel ports offer the stale-reads ports to readers.
+            let offered = |port: &str| match now.is_fed && !now.has_caught_up {
+                true => String::new(),
+                false => port.to_owned(),
+            };
             let cell = Cell {
                 name: self.name.clone(),
                 holder: self.me,
@@ -185,11 +192,10 @@ impl Reporter {
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
                 warnings: now.warnings.sentences(),
-                // The Sentinel ports offer this address to readers.
-                stale_reads: match now.is_fed && !now.has_caught_up {
-                    true => String::new(),
-                    false => self.stale_reads.clone(),
-                },
+                stale_reads: offered(&self.stale_reads),
+                tls_address: self.tls.clients.clone(),
+                tls_sentinel: self.tls.sentinel.clone(),
+                tls_stale_reads: offered(&self.tls.stale_reads),
                 upstream: (is_master || now.is_fed).then(|| Upstream {
                     is_master,
                     ..self.upstream.clone()

@@ -15,7 +15,7 @@ mod topology;
 mod view;
 mod wire;
 
-pub(crate) use view::{Port, Ports};
+pub(crate) use view::Ports;
 
 use super::port;
 use super::whereabouts::Whereabouts;
@@ -73,9 +73,11 @@ impl Common {
     /// Changes the topology. Connections wake only if an event may follow.
     fn update(&self, change: impl FnOnce(&mut Topology, BootTime)) {
         self.topology.send_if_modified(|topology| {
-            let before = topology.view(&Ports::AS_REPORTED);
+            let before = Ports::ALL.map(|ports| (ports, topology.view(ports)));
             change(topology, self.env.now());
-            !before.has_same_states(&topology.view(&Ports::AS_REPORTED))
+            before
+                .iter()
+                .any(|(ports, view)| !view.has_same_states(&topology.view(*ports)))
         });
     }
 }
@@ -126,14 +128,14 @@ async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io
     }
     let mut session = Session::new(common.last_client_id.fetch_add(1, Ordering::Relaxed) + 1);
     let mut topology = common.topology.subscribe();
-    let mut published = topology.borrow_and_update().view(&ports);
+    let mut published = topology.borrow_and_update().view(ports);
     common.connected.notify_one();
     loop {
         while let Some(command) = wire::take_command(&mut input).transpose() {
             let context = Context {
                 name: &common.name,
                 id: &common.id,
-                view: &topology.borrow().view(&ports),
+                view: &topology.borrow().view(ports),
                 now: common.env.now(),
                 started: common.started,
                 clients: common.topology.receiver_count(),
@@ -153,11 +155,14 @@ async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io
         tokio::select! {
             biased;
             Ok(()) = topology.changed() => {
-                let view = topology.borrow_and_update().view(&ports);
+                let view = topology.borrow_and_update().view(ports);
                 for event in events::between(&common.name, &published, &view) {
                     session.publish(&event, &mut output);
                 }
-                published = view;
+                // A new master's TLS address may arrive after the switch. `+switch-master` then needs the former master.
+                if view.master.is_some() {
+                    published = view;
+                }
             }
             read = conn.read_buf(&mut input) => if read? == 0 { return Ok(()) },
         }

@@ -1,52 +1,64 @@
-//! The addresses that a cell reports for Sentinel clients, and the ports that those clients are told.
-//!
-//! A report has one address for each kind of port. It is the plain port, or the TLS port if other hosts can reach no plain one.
+//! The addresses that a cell reports for Sentinel clients. Plain ports and TLS ports have separate fields in a report.
 
 use super::{Config, is_for_all};
-use crate::cells::sentinel::{Port, Ports};
+
+/// A cell's TLS ports. Each is empty if other hosts can reach no such port.
+#[derive(Debug)]
+pub(crate) struct TlsAddresses {
+    pub(crate) clients: String,
+    pub(crate) sentinel: String,
+    pub(crate) stale_reads: String,
+}
 
 impl Config {
-    /// This cell's Sentinel address for other cells. A wildcard host is replaced by the host of --advertise.
+    /// This cell's plain Sentinel address for other cells. A wildcard host is replaced by the host of --advertise.
     pub fn sentinel_at(&self) -> String {
-        let tls = self.tls_instead(&self.sentinel, &self.sentinel_tls_listen);
-        self.announced(tls.or(self.sentinel.as_deref()))
+        match self.sentinel_tls_listen {
+            // A loopback address may be the same in all cells. The TLS address then identifies this Sentinel.
+            Some(_) => self.announced_if_reachable(self.sentinel.as_deref()),
+            None => self.announced(self.sentinel.as_deref()),
+        }
     }
 
-    /// The address of the stale-reads port for Sentinel clients. Empty if other hosts can't reach it.
+    /// The address that identifies this cell's Sentinel: the plain one, or else the TLS one.
+    pub(crate) fn own_sentinel(&self) -> String {
+        let plain = Some(self.sentinel_at()).filter(|at| !at.is_empty());
+        plain.unwrap_or_else(|| self.tls_addresses().sentinel)
+    }
+
+    /// The address of the plain stale-reads port for Sentinel clients. Empty if other hosts can't reach it.
     pub(crate) fn stale_reads_at(&self) -> String {
-        let tls = self.tls_instead(&self.stale_reads, &self.stale_reads_tls_listen);
-        self.announced(
-            tls.or(self.stale_reads.as_deref())
-                .filter(|at| self.is_reachable(at)),
-        )
+        self.announced_if_reachable(self.stale_reads.as_deref())
     }
 
-    /// The ports for clients of --sentinel. They are told no replica or Sentinel that speaks only TLS.
-    pub(crate) fn plain_sentinel_ports(&self) -> Ports {
-        let port = |plain, tls| {
-            self.tls_instead(plain, tls)
-                .map_or(Port::Reported, |_| Port::Absent)
+    /// The addresses for Sentinel clients that use TLS.
+    pub(crate) fn tls_addresses(&self) -> TlsAddresses {
+        TlsAddresses {
+            clients: self.announced_if_reachable(self.tls_listen.as_deref()),
+            sentinel: self.announced_if_reachable(self.sentinel_tls_listen.as_deref()),
+            stale_reads: self.announced_if_reachable(self.stale_reads_tls_listen.as_deref()),
+        }
+    }
+
+    /// Refuses a TLS Sentinel port that could never name this cell as the master. `reached_at` is the result of [`Config::reached_at`].
+    pub(crate) fn check_tls_sentinel(&self, reached_at: Option<&str>) -> Result<(), String> {
+        let Some(listen) = self.sentinel_tls_listen.as_ref().and(self.tls_listen.as_deref()) else {
+            return Ok(());
         };
-        Ports {
-            master: Port::Reported,
-            replica: port(&self.stale_reads, &self.stale_reads_tls_listen),
-            sentinel: port(&self.sentinel, &self.sentinel_tls_listen),
-        }
+        let step = if !self.is_reachable(listen) {
+            "set --tls-listen to an address that other hosts can reach"
+        } else if reached_at.is_none() || self.announced(Some(listen)).is_empty() {
+            "set --advertise to the HOST:PORT at which other hosts reach this cell"
+        } else {
+            return Ok(());
+        };
+        Err(format!(
+            "--sentinel-tls-listen has no address of this cell to tell its clients: {step}"
+        ))
     }
 
-    /// The ports for clients of --sentinel-tls-listen.
-    pub(crate) fn tls_sentinel_ports(&self) -> Ports {
-        Ports {
-            master: Port::like(self.tls_listen.as_deref()),
-            replica: Port::like(self.stale_reads_tls_listen.as_deref()),
-            sentinel: Port::like(self.sentinel_tls_listen.as_deref()),
-        }
-    }
-
-    /// Returns the TLS address if other hosts can reach no plain one.
-    fn tls_instead<'a>(&self, plain: &Option<String>, tls: &'a Option<String>) -> Option<&'a str> {
-        let has_plain = plain.as_deref().is_some_and(|at| self.is_reachable(at));
-        tls.as_deref().filter(|_| !has_plain)
+    fn announced_if_reachable(&self, listen: Option<&str>) -> String {
+        self.announced(listen.filter(|at| self.is_reachable(at)))
     }
 
     /// Replaces a wildcard host by the host of --advertise.
@@ -93,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tls_port_is_reported_only_without_a_reachable_plain_one() {
+    fn a_tls_port_is_never_reported_as_a_plain_one() {
         let parse = |flags: &str| {
             let line = format!(
                 "redoubt-proxy --endpoints=a:1 --advertise=b:1 --sentinel-tls-listen=[::]:13 {flags}"
@@ -104,17 +116,38 @@ mod tests {
         let tls = "--tls-listen=b:11 --tls-cert=c --tls-key=k";
         let both = parse(&format!("{tls} --sentinel=b:3 --stale-reads=b:2")).unwrap();
         assert_eq!([both.sentinel_at(), both.stale_reads_at()], ["b:3", "b:2"]);
-        assert_eq!(both.plain_sentinel_ports().replica, Port::Reported);
-        assert_eq!(both.tls_sentinel_ports().replica, Port::Absent);
+        assert_eq!(both.own_sentinel(), "b:3");
+        assert_eq!(both.tls_addresses().stale_reads, "");
         let only_tls = parse(&format!(
             "{tls} --sentinel=127.0.0.1:3 --stale-reads-tls-listen=b:12"
         ))
         .unwrap();
+        assert_eq!([only_tls.sentinel_at(), only_tls.stale_reads_at()], ["", ""]);
+        assert_eq!(only_tls.own_sentinel(), "b:13");
+        let at = only_tls.tls_addresses();
         assert_eq!(
-            [only_tls.sentinel_at(), only_tls.stale_reads_at()],
-            ["b:13", "b:12"]
+            [at.clients, at.stale_reads, at.sentinel],
+            ["b:11", "b:12", "b:13"]
         );
-        assert_eq!(only_tls.plain_sentinel_ports().replica, Port::Absent);
-        assert_eq!(only_tls.tls_sentinel_ports().replica, Port::Fixed(12));
+    }
+
+    #[test]
+    fn a_tls_sentinel_is_refused_if_its_cell_has_no_address() {
+        for (flags, step) in [
+            ("--listen=none --tls-listen=b:11", Some("set --advertise")),
+            ("--listen=b:1 --tls-listen=0.0.0.0:11", Some("set --advertise")),
+            ("--listen=b:1 --tls-listen=127.0.0.1:11", Some("set --tls-listen")),
+            ("--listen=none --tls-listen=0.0.0.0:11 --advertise=b:11", None),
+        ] {
+            let line = format!(
+                "redoubt-proxy --endpoints=a:1 --tls-cert=c --tls-key=k --sentinel-tls-listen=b:13 {flags}"
+            );
+            let config = Config::parse_from(line.split(' '));
+            let checked = config.check_tls_sentinel(config.reached_at("b:1").as_deref());
+            match step {
+                Some(step) => assert!(checked.unwrap_err().contains(step), "{flags}"),
+                None => assert_eq!(checked, Ok(()), "{flags}"),
+            }
+        }
     }
 }

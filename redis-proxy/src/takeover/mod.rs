@@ -149,6 +149,7 @@ impl Cell {
             address: self.reached_at.clone().unwrap_or_default(),
             sentinel: self.config.sentinel_at(),
             stale_reads: self.config.stale_reads_at(),
+            tls: self.config.tls_addresses(),
             upstream: redoubt_client::Upstream {
                 address: self.config.upstream.clone(),
                 is_tls: self.config.upstream_tls,

@@ -24,7 +24,7 @@ async fn answers_at_once(talk: &mut Talk, stale_reads: u16) {
     println!("100 requests took {:?}", began.elapsed());
 }
 
-/// Takes about 15 s, because a poll waits 2 s for each frozen node.
+/// Takes about 10 s, because a cell waits 3 s for a quorum.
 #[tokio::test]
 async fn frozen_journal_nodes_delay_no_answer() {
     let mut site = Site::start(|_| String::new()).await;
@@ -49,9 +49,15 @@ async fn frozen_journal_nodes_delay_no_answer() {
     talk.ask_until(REPLICAS, IS_UP).await;
 
     (0..3).for_each(|node| site.nodes.program(node).signal(Signal::STOP));
+    let frozen = Instant::now();
     answers_at_once(&mut talk, site.plain.stale_reads).await;
     talk.ask_until("SENTINEL ckquorum mymaster", "-NOQUORUM").await;
     talk.ask_until("INFO sentinel", "status=sdown").await;
+    let waited = frozen.elapsed();
+    assert!(
+        waited < Duration::from_secs(6),
+        "a whole poll was awaited: {waited:?}"
+    );
     (0..3).for_each(|node| site.nodes.program(node).signal(Signal::CONT));
     talk.ask_until("INFO sentinel", "status=ok").await;
 }

@@ -5,11 +5,12 @@
 
 use super::Common;
 use super::links::Links;
-use super::topology::Census;
+use super::topology::{Census, DOWN_AFTER};
 use redoubt_client::{Client, ClientConfig, NodeStatus};
 use redoubt_env::Env;
 use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(500);
 /// The pause while no client is connected. A client that asks once gets an answer of this age at most.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
+const NO_LEADER: &str = "no journal node answers as the leader of a quorum";
 
 /// Polls for ever.
 pub(super) async fn run(common: Arc<Common>, client: Client, config: ClientConfig) {
@@ -30,11 +32,28 @@ pub(super) async fn run(common: Arc<Common>, client: Client, config: ClientConfi
         turn: 0,
     };
     let mut links = Links::default();
+    // When the first of the failed polls began, and why the last one failed.
+    let mut failure = None;
     loop {
         let asked = env.now();
-        match poller.poll().await {
+        let (since, why) = failure.take().unwrap_or_else(|| (asked, NO_LEADER.to_owned()));
+        // A poll waits for each silent node in turn, so its end may come long after `DOWN_AFTER`.
+        let patience = DOWN_AFTER.saturating_sub(asked.since(since)).max(PAUSE);
+        let mut poll = pin!(poller.poll());
+        let in_time = env.timeout(patience, &mut poll).await;
+        let outcome = match in_time {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                common.update(|topology, now| topology.miss_census(why, asked, now));
+                poll.await
+            }
+        };
+        match outcome {
             Ok(census) => common.update(|topology, now| topology.hear_census(&census, now)),
-            Err(why) => common.update(|topology, now| topology.miss_census(why, asked, now)),
+            Err(why) => {
+                failure = Some((since, why.clone()));
+                common.update(|topology, now| topology.miss_census(why, asked, now));
+            }
         }
         links.update(&common);
         env.sleep(PAUSE).await;
@@ -58,7 +77,7 @@ struct Poller {
 }
 
 impl Poller {
-    /// Asks the last leader, and then each configured node. A follower's client also asks the leader that the follower names.
+    /// Asks the last leader, and then each other configured node. A follower's client also asks the leader that the follower names.
     async fn poll(&mut self) -> Result<Census, String> {
         let cluster = match self.cluster {
             Some(cluster) => cluster,
@@ -67,23 +86,41 @@ impl Poller {
                 *self.cluster.insert(journal.map_err(|e| e.to_string())?.cluster)
             }
         };
-        let mut last = self.leader.take();
-        for _ in 0..usize::from(last.is_some()) + self.config.endpoints.len() {
-            let (endpoint, client) = last.take().unwrap_or_else(|| {
-                self.turn = (self.turn + 1) % self.config.endpoints.len();
-                self.client_of(self.config.endpoints[self.turn].clone())
-            });
-            for (answered, status) in client.status().await {
-                if let Some(census) = status.ok().and_then(|status| census_of(status, cluster)) {
-                    self.leader = Some(match answered == endpoint {
-                        true => (endpoint, client),
-                        false => self.client_of(answered),
-                    });
-                    return Ok(census);
-                }
+        let last = self.leader.take();
+        let tried = last.as_ref().map(|(endpoint, _)| endpoint.clone());
+        if let Some(last) = last
+            && let Some(census) = self.ask(last, cluster).await
+        {
+            return Ok(census);
+        }
+        for _ in 0..self.config.endpoints.len() {
+            self.turn = (self.turn + 1) % self.config.endpoints.len();
+            let endpoint = self.config.endpoints[self.turn].clone();
+            // A second wait for a frozen leader would outlast `DOWN_AFTER`, although its successor answers.
+            if tried.as_ref() == Some(&endpoint) {
+                continue;
+            }
+            let node = self.client_of(endpoint);
+            if let Some(census) = self.ask(node, cluster).await {
+                return Ok(census);
             }
         }
-        Err("no journal node answers as the leader of a quorum".to_owned())
+        Err(NO_LEADER.to_owned())
+    }
+
+    /// Asks one node, and remembers the leader that has answered.
+    async fn ask(&mut self, (endpoint, client): (String, Client), cluster: ClusterId) -> Option<Census> {
+        let mut answers = client.status().await.into_iter();
+        let (answered, status) = answers.find_map(|(answered, status)| {
+            Some((answered, status.ok().filter(|status| status.role == "leader")?))
+        })?;
+        let leader = match answered == endpoint {
+            true => (endpoint, client),
+            false => self.client_of(answered),
+        };
+        let census = census_of(&leader.1, status, cluster).await?;
+        self.leader = Some(leader);
+        Some(census)
     }
 
     fn client_of(&self, endpoint: String) -> (String, Client) {
@@ -97,10 +134,16 @@ impl Poller {
 }
 
 /// Accepts only the confirmed answer of our cluster's leader. Any node answers this call, whichever cluster it belongs to.
-fn census_of(status: NodeStatus, cluster: ClusterId) -> Option<Census> {
-    let journal = status.description?;
-    (status.role == "leader" && journal.confirmed && journal.cluster == cluster).then_some(Census {
-        leader: journal.node,
+async fn census_of(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<Census> {
+    let mut journal = status.description.filter(|journal| journal.cluster == cluster)?;
+    let node = journal.node;
+    if !journal.confirmed {
+        // `Status` waits only briefly for the quorum, and a slow journal needs longer.
+        journal = leader.describe(RPC_DEADLINE).await.ok()?;
+    }
+    // The reports count only if the same node still leads.
+    (journal.node == node).then_some(Census {
+        leader: node,
         writer: journal.writer,
         cells: status.cells,
     })

@@ -10,11 +10,11 @@ mod peers;
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::view::{Address, Instance, Port, Ports, View};
+use super::view::{Address, Instance, Ports, View};
 use crate::cells::report::REPORT_LIFE;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
-use redoubt_types::{BootTime, NodeId};
+use redoubt_types::{BootTime, HolderId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -37,10 +37,40 @@ struct Master {
     instance: Instance,
     /// The cell's address, as the cell reports it.
     cell: String,
+    holder: Option<HolderId>,
+    /// The cell's TLS port, once a poll has shown it.
+    tls: Option<Address>,
     epoch: u64,
     /// Since when no poll has shown a cell that serves.
     doubted_since: Option<BootTime>,
     odown_since: Option<BootTime>,
+}
+
+impl Master {
+    /// Takes the TLS port from the report of the master's own process. An earlier process may have had another port.
+    fn find_tls(&mut self, cells: &[(Cell, Duration)]) {
+        if let Some((cell, _)) = cells.iter().find(|(cell, _)| Some(cell.holder) == self.holder)
+            && let Some(address) = Address::parse(&cell.tls_address)
+        {
+            self.tls = Some(address);
+        }
+    }
+
+    fn shown(&self, ports: Ports) -> Option<Instance> {
+        let mut instance = self.instance.clone();
+        if ports == Ports::Tls {
+            instance.address = self.tls.clone()?;
+        }
+        Some(instance)
+    }
+}
+
+/// The address that identifies a cell's Sentinel: the plain one, or else the TLS one.
+fn sentinel_of(cell: &Cell) -> &str {
+    match cell.sentinel.is_empty() {
+        true => &cell.tls_sentinel,
+        false => &cell.sentinel,
+    }
 }
 
 /// This cell's knowledge of all cells.
@@ -49,8 +79,11 @@ pub(super) struct Topology {
     /// This Sentinel's address in the reports.
     own: String,
     master: Option<Master>,
-    replicas: Peers,
-    sentinels: Peers,
+    /// The reports of the last poll.
+    cells: Vec<(Cell, Duration)>,
+    /// Indexed by [`Ports`], as is `sentinels`.
+    replicas: [Peers; 2],
+    sentinels: [Peers; 2],
     /// The cells whose link was lost, and when.
     lost_links: BTreeMap<String, BootTime>,
     /// The leader that has answered every poll since this time.
@@ -65,8 +98,9 @@ impl Topology {
         Topology {
             own,
             master: None,
-            replicas: Peers::default(),
-            sentinels: Peers::default(),
+            cells: Vec::new(),
+            replicas: Default::default(),
+            sentinels: Default::default(),
             lost_links: BTreeMap::new(),
             leader: None,
             failing_since: None,
@@ -99,19 +133,27 @@ impl Topology {
                     down_since: None,
                 },
                 cell: cell.clone(),
+                holder: writer.holder,
+                tls: None,
                 epoch: session.epoch.get(),
                 doubted_since: None,
                 odown_since: None,
             });
             // The view hides this port until the next switch. It is down then, until its cell has caught up.
-            let own_port = self.replicas.0.values_mut().filter(|peer| peer.cell == *cell);
-            own_port.for_each(|peer| peer.mark_down(now));
+            let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
+            replicas
+                .filter(|peer| peer.cell == *cell)
+                .for_each(|peer| peer.mark_down(now));
+        }
+        if let Some(master) = &mut self.master {
+            master.find_tls(&self.cells);
         }
     }
 
     /// Takes the result of a poll.
     pub(super) fn hear_census(&mut self, census: &Census, now: BootTime) {
         (self.failing_since, self.no_quorum) = (None, None);
+        self.cells.clone_from(&census.cells);
         self.hear_writer(Some(&census.writer), now);
         self.judge_master(&census.writer, now);
         self.lost_links
@@ -123,18 +165,20 @@ impl Topology {
         let is_complete = now.since(since) >= REPORT_LIFE;
         let fresh = census.cells.iter().filter(|(_, age)| *age < REPORT_LIFE);
         let fresh: Vec<&Cell> = fresh.map(|(cell, _)| cell).collect();
-        for cell in &fresh {
-            self.judge_replica(cell, &census.writer, now);
-            if cell.sentinel != self.own
-                && let Some(peer) = self.sentinels.record(&cell.sentinel, cell, now)
-            {
-                (peer.instance.last_up, peer.instance.down_since) = (now, None);
+        for ports in Ports::ALL {
+            let kind = ports as usize;
+            for cell in &fresh {
+                self.judge_replica(ports, cell, &census.writer, now);
+                let id = sentinel_of(cell);
+                if id != self.own
+                    && let Some(peer) = self.sentinels[kind].record(ports.sentinel(cell), id, cell, now)
+                {
+                    (peer.instance.last_up, peer.instance.down_since) = (now, None);
+                }
             }
+            self.replicas[kind].expire(&fresh, |cell| ports.stale_reads(cell), is_complete, now);
+            self.sentinels[kind].expire(&fresh, |cell| ports.sentinel(cell), is_complete, now);
         }
-        self.replicas
-            .expire(&fresh, |cell| &cell.stale_reads, is_complete, now);
-        self.sentinels
-            .expire(&fresh, |cell| &cell.sentinel, is_complete, now);
     }
 
     fn judge_master(&mut self, writer: &Writer, now: BootTime) {
@@ -152,7 +196,7 @@ impl Topology {
         }
     }
 
-    fn judge_replica(&mut self, cell: &Cell, writer: &Writer, now: BootTime) {
+    fn judge_replica(&mut self, ports: Ports, cell: &Cell, writer: &Writer, now: BootTime) {
         let is_master = self
             .master
             .as_ref()
@@ -163,8 +207,9 @@ impl Topology {
         let is_up = cell.unfit.is_empty() && !is_master && !was_master;
         // A standby is first listed when it is up. A standby that takes over keeps its state until the switch.
         let may_be_new = is_master || (is_up && !takes_over);
-        if (may_be_new || self.replicas.knows(&cell.stale_reads))
-            && let Some(peer) = self.replicas.record(&cell.stale_reads, cell, now)
+        let (replicas, port) = (&mut self.replicas[ports as usize], ports.stale_reads(cell));
+        if (may_be_new || replicas.knows(port))
+            && let Some(peer) = replicas.record(port, port, cell, now)
             && !takes_over
         {
             peer.instance.offset = cell.offset.get();
@@ -175,7 +220,7 @@ impl Topology {
         }
     }
 
-    /// Takes note that the poll which began at `asked` has failed.
+    /// Takes note that the poll which began at `asked` has failed, or is overdue.
     pub(super) fn miss_census(&mut self, why: String, asked: BootTime, now: BootTime) {
         self.leader = None;
         let has_lasted = now.since(*self.failing_since.get_or_insert(asked)) >= DOWN_AFTER;
@@ -188,13 +233,22 @@ impl Topology {
             if let Some(master) = &mut self.master {
                 master.instance.down_since.get_or_insert(now);
             }
-            self.replicas.0.values_mut().for_each(|peer| peer.mark_down(now));
+            let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
+            replicas.for_each(|peer| peer.mark_down(now));
         }
     }
 
-    /// The other cells' Sentinel ports, and whether their reports have ceased.
+    /// The other cells' Sentinel ports, and whether their reports have ceased. A TLS port counts only if its cell has no plain one.
     pub(super) fn sentinel_ports(&self) -> Vec<(Address, bool)> {
-        let ports = self.sentinels.0.iter();
+        let [plain, tls] = &self.sentinels;
+        let has_plain = |cell: &str| {
+            plain
+                .0
+                .values()
+                .any(|peer| peer.cell == cell && !peer.instance.is_down())
+        };
+        let only_tls = tls.0.iter().filter(|(_, peer)| !has_plain(&peer.cell));
+        let ports = plain.0.iter().chain(only_tls);
         ports
             .map(|(address, peer)| (address.clone(), peer.instance.is_down()))
             .collect()
@@ -202,35 +256,35 @@ impl Topology {
 
     /// Takes note that the proxy with this Sentinel port has closed its link, and accepts no new one.
     pub(super) fn lose_link(&mut self, sentinel: &Address, now: BootTime) {
-        if let Some(peer) = self.sentinels.0.get(sentinel) {
+        if let Some(peer) = self.sentinels.iter().find_map(|peers| peers.0.get(sentinel)) {
             self.lost_links.insert(peer.cell.clone(), now);
         }
     }
 
     pub(super) fn regain_link(&mut self, sentinel: &Address) {
-        if let Some(peer) = self.sentinels.0.get(sentinel) {
+        if let Some(peer) = self.sentinels.iter().find_map(|peers| peers.0.get(sentinel)) {
             self.lost_links.remove(&peer.cell);
         }
     }
 
     /// The topology for a client that is told these ports.
-    pub(super) fn view(&self, ports: &Ports) -> View {
+    pub(super) fn view(&self, ports: Ports) -> View {
         let master = self.master.as_ref();
-        let show = |port: Port, peer: &Peer| {
-            let mut instance = port.apply(&peer.instance)?;
+        let show = |peer: &Peer| {
+            let mut instance = peer.instance.clone();
             instance.down_since = instance.down_since.or(self.lost_links.get(&peer.cell).copied());
-            Some(instance)
+            instance
         };
         let is_standby = |peer: &&Peer| master.is_none_or(|master| master.cell != peer.cell);
-        let replicas = self.replicas.0.values().filter(is_standby);
-        let sentinels = self.sentinels.0.values();
+        let replicas = self.replicas[ports as usize].0.values().filter(is_standby);
+        let sentinels = self.sentinels[ports as usize].0.values();
         View {
-            master: master.and_then(|master| ports.master.apply(&master.instance)),
+            master: master.and_then(|master| master.shown(ports)),
             epoch: master.map_or(0, |master| master.epoch),
             odown_since: master.and_then(|master| master.odown_since),
             is_master_disconnected: master.is_some_and(|master| self.lost_links.contains_key(&master.cell)),
-            replicas: replicas.filter_map(|peer| show(ports.replica, peer)).collect(),
-            sentinels: sentinels.filter_map(|peer| show(ports.sentinel, peer)).collect(),
+            replicas: replicas.map(show).collect(),
+            sentinels: sentinels.map(show).collect(),
             no_quorum: self.no_quorum.clone(),
         }
     }

@@ -1,6 +1,7 @@
 //! The master, the replicas and the other Sentinels, at the addresses that one client is told.
 
 use fnv::FnvHasher;
+use redoubt_client::Cell;
 use redoubt_types::BootTime;
 use std::fmt;
 use std::hash::Hasher;
@@ -38,49 +39,31 @@ impl fmt::Display for Address {
     }
 }
 
-/// Which port a client is told for one kind of instance.
+/// The kind of ports that the clients of one listener are told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
-    /// The port that the instance's cell has reported.
-    Reported,
-    /// This port, on the host that the cell has reported. The reports have no TLS ports, so all cells use the same ones.
-    Fixed(u16),
-    /// The cells have no such port for this client, so it is told no instance.
-    Absent,
-}
-
-impl Port {
-    /// The port of this cell's own listener, if it has one.
-    pub(crate) fn like(listen: Option<&str>) -> Port {
-        let address = listen.and_then(Address::parse);
-        address.map_or(Port::Absent, |address| Port::Fixed(address.port))
-    }
-
-    pub(super) fn apply(self, instance: &Instance) -> Option<Instance> {
-        let mut instance = instance.clone();
-        match self {
-            Port::Reported => {}
-            Port::Fixed(port) => instance.address.port = port,
-            Port::Absent => return None,
-        }
-        Some(instance)
-    }
-}
-
-/// The ports that the clients of one listener are told.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ports {
-    pub(crate) master: Port,
-    pub(crate) replica: Port,
-    pub(crate) sentinel: Port,
+pub(crate) enum Ports {
+    Plain,
+    Tls,
 }
 
 impl Ports {
-    pub(super) const AS_REPORTED: Ports = Ports {
-        master: Port::Reported,
-        replica: Port::Reported,
-        sentinel: Port::Reported,
-    };
+    pub(super) const ALL: [Ports; 2] = [Ports::Plain, Ports::Tls];
+
+    /// The cell's stale-reads port of this kind, or an empty string.
+    pub(super) fn stale_reads(self, cell: &Cell) -> &str {
+        match self {
+            Ports::Plain => &cell.stale_reads,
+            Ports::Tls => &cell.tls_stale_reads,
+        }
+    }
+
+    /// The cell's Sentinel port of this kind, or an empty string.
+    pub(super) fn sentinel(self, cell: &Cell) -> &str {
+        match self {
+            Ports::Plain => &cell.sentinel,
+            Ports::Tls => &cell.tls_sentinel,
+        }
+    }
 }
 
 /// A master, a replica or a Sentinel.

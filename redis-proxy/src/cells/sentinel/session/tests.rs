@@ -23,7 +23,7 @@ impl Dialogue {
         let context = Context {
             name: "m",
             id: "id",
-            view: &self.history.topology.view(&Ports::AS_REPORTED),
+            view: &self.history.topology.view(Ports::Plain),
             now: self.history.now,
             started: self.history.now,
             clients: 1,

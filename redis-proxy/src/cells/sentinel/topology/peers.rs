@@ -30,13 +30,13 @@ impl Peer {
 pub(super) struct Peers(pub(super) BTreeMap<Address, Peer>);
 
 impl Peers {
-    /// Records that `cell` has reported `port`. A new port is up.
-    pub(super) fn record(&mut self, port: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
+    /// Records that `cell` has reported `port`. A new port is up, and gets the run id of the address `id`.
+    pub(super) fn record(&mut self, port: &str, id: &str, cell: &Cell, now: BootTime) -> Option<&mut Peer> {
         let address = Address::parse(port)?;
         let peer = self.0.entry(address.clone()).or_insert_with(|| Peer {
             instance: Instance {
                 address,
-                run_id: run_id_of(port),
+                run_id: run_id_of(id),
                 offset: 0,
                 last_up: now,
                 down_since: None,
@@ -56,7 +56,7 @@ impl Peers {
     pub(super) fn expire(
         &mut self,
         fresh: &[&Cell],
-        port_of: fn(&Cell) -> &str,
+        port_of: impl Fn(&Cell) -> &str,
         is_complete: bool,
         now: BootTime,
     ) {

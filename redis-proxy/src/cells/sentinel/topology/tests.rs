@@ -1,5 +1,5 @@
 //! Histories of cells, with the events that a subscriber hears. Cell `n` is on host `n`. Its ports are 1 for clients, 2 for stale
-//! reads and 3 for the Sentinel. This Sentinel is cell `a`'s.
+//! reads and 3 for the Sentinel. Its TLS ports are 11, 12 and 13. This Sentinel is cell `a`'s.
 
 use super::super::events::between;
 use super::super::view::run_id_of;
@@ -18,6 +18,9 @@ pub(in super::super) fn cell(host: char) -> Cell {
         settings: Vec::new(),
         sentinel: format!("{host}:3"),
         stale_reads: format!("{host}:2"),
+        tls_address: format!("{host}:11"),
+        tls_sentinel: format!("{host}:13"),
+        tls_stale_reads: format!("{host}:12"),
         warnings: Vec::new(),
         upstream: None,
     }
@@ -61,7 +64,7 @@ impl History {
                 cells: vec![(cell('a'), Duration::ZERO), (cell('b'), Duration::ZERO)],
             },
             now: BootTime::default(),
-            ports: Ports::AS_REPORTED,
+            ports: Ports::Plain,
         };
         let first = [
             "+slave slave b:2 b 2 @ m a 1",
@@ -73,10 +76,10 @@ impl History {
     }
 
     fn after(&mut self, seconds: u64, change: impl FnOnce(&mut Topology, &Census, BootTime)) -> Vec<String> {
-        let old = self.topology.view(&self.ports);
+        let old = self.topology.view(self.ports);
         self.now = self.now.plus(Duration::from_secs(seconds));
         change(&mut self.topology, &self.census, self.now);
-        let new = self.topology.view(&self.ports);
+        let new = self.topology.view(self.ports);
         let events = between("m", &old, &new);
         assert!(
             events.is_empty() || !old.has_same_states(&new),
@@ -139,7 +142,7 @@ fn after_a_handover_the_former_master_is_a_replica_that_is_down_until_it_has_cau
 #[test]
 fn a_switch_without_replicas_has_an_event_that_node_redis_subscribes_to() {
     let mut history = History::new();
-    history.ports.replica = Port::Absent;
+    history.topology.replicas = Default::default();
     let events = [
         "+sdown master m a 1",
         "+odown master m a 1 #quorum 1/1",
@@ -159,7 +162,7 @@ fn a_silent_cell_is_down_until_it_returns_and_is_forgotten_after_a_minute() {
     history.census.cells.pop();
     assert_eq!(history.poll(59).len(), 2);
     assert_eq!(history.poll(1), NOTHING);
-    let view = history.topology.view(&Ports::AS_REPORTED);
+    let view = history.topology.view(Ports::Plain);
     assert!(view.replicas.is_empty() && view.sentinels.is_empty());
 }
 
@@ -203,7 +206,7 @@ fn a_lost_link_shows_at_once_and_counts_until_it_is_back_or_the_journal_knows_be
 
     history.push(writer(2, 'b'));
     history.topology.lose_link(&port, history.now);
-    let view = history.topology.view(&Ports::AS_REPORTED);
+    let view = history.topology.view(Ports::Plain);
     assert!(view.is_master_disconnected && !view.master.unwrap().is_down());
 }
 
@@ -211,7 +214,7 @@ fn a_lost_link_shows_at_once_and_counts_until_it_is_back_or_the_journal_knows_be
 fn an_election_publishes_nothing() {
     let mut history = History::new();
     assert_eq!([history.fail(1), history.fail(2)].concat(), NOTHING);
-    assert_eq!(history.topology.view(&Ports::AS_REPORTED).no_quorum, None);
+    assert_eq!(history.topology.view(Ports::Plain).no_quorum, None);
     history.census.leader = NodeId::new(2).unwrap();
     history.census.cells.clear();
     assert_eq!([history.poll(1), history.poll(2)].concat(), NOTHING);
@@ -255,23 +258,49 @@ fn a_cell_that_reaches_no_quorum_calls_the_master_only_subjectively_down() {
 #[test]
 fn a_tls_client_hears_only_tls_ports() {
     let mut history = History::new();
-    history.ports = Ports {
-        master: Port::like(Some("0.0.0.0:11")),
-        replica: Port::like(Some("[::]:12")),
-        sentinel: Port::like(Some("a:13")),
-    };
+    history.ports = Ports::Tls;
+    history.census.cells[1].0.tls_address = "b:21".to_owned();
     history.census.cells[1].1 = REPORT_LIFE;
     let down = [
         "+sdown slave b:12 b 12 @ m a 11",
         "+sdown sentinel ID b 13 @ m a 11",
     ];
     assert_eq!(history.poll(1), down);
-    assert_eq!(history.push(writer(2, 'b'))[0], "+switch-master m a 11 b 11");
+    assert_eq!(history.push(writer(2, 'b'))[0], "+switch-master m a 11 b 21");
+
+    history.census.writer = writer(3, 'c');
+    history.poll(1);
+    assert_eq!(
+        history.topology.view(Ports::Tls).master,
+        None,
+        "cell c has not reported"
+    );
+    history.census.cells.push((cell('c'), Duration::ZERO));
+    history.poll(1);
+    let master = history.topology.view(Ports::Tls).master.unwrap();
+    assert_eq!(master.address.words(), "c 11");
+}
+
+#[test]
+fn a_plain_client_hears_nothing_of_a_cell_with_only_tls_ports() {
+    let mut history = History::new();
+    let third = Cell {
+        sentinel: String::new(),
+        stale_reads: String::new(),
+        ..cell('c')
+    };
+    history.census.cells.push((third, Duration::ZERO));
+    assert_eq!(history.poll(1), NOTHING);
+    let view = history.topology.view(Ports::Tls);
+    assert_eq!((view.replicas.len(), view.sentinels.len()), (2, 2));
+    let links = history.topology.sentinel_ports();
+    let links: Vec<_> = links.iter().map(|(port, _)| port.words()).collect();
+    assert_eq!(links, ["b 3", "c 13"]);
 }
 
 #[test]
 fn the_addresses_of_a_deleted_journal_are_forgotten() {
     let mut history = History::new();
     history.topology.hear_writer(None, history.now);
-    assert_eq!(history.topology.view(&Ports::AS_REPORTED), View::default());
+    assert_eq!(history.topology.view(Ports::Plain), View::default());
 }

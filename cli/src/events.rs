@@ -4,10 +4,11 @@ mod actions;
 
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::wall;
+use crate::{plain_files, wall};
 use actions::Actions;
 use redoubt_client::{Client, ClientError, Happened, JournalEvent};
 use redoubt_env::Env;
+use redoubt_security::{Caller, ClusterTls, Role};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -98,13 +99,15 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
 /// When no node can tell; with `follow` only until one did. With `admin`, also when the certificate is not an admin's.
 pub(crate) async fn run(
     env: &Env,
+    tls: &ClusterTls,
     client: &Client,
     follow: bool,
     admin: bool,
     output: Output,
 ) -> Result<(), Failure> {
     let (actions, mut reader) = (Actions::new(client, output), client.audit());
-    let has_actions = (admin || output == Output::Table) && actions.fetch(&mut reader).await;
+    let wants_actions = admin || (output == Output::Table && may_be_admin(env, tls, client));
+    let has_actions = wants_actions && actions.fetch(&mut reader).await;
     if admin && !has_actions {
         return Err(Failure::failed(
             "only an admin may see the admin actions: use an admin's certificate, or leave out --admin",
@@ -120,6 +123,16 @@ pub(crate) async fn run(
         actions.note_missing();
     }
     printed
+}
+
+/// Returns `false` if the certificate lacks the role admin. Each node would log a warning if it were asked for the actions.
+fn may_be_admin(env: &Env, tls: &ClusterTls, client: &Client) -> bool {
+    tls.cluster_cert.as_ref().is_none_or(|path| {
+        let caller = plain_files::read(env.files().as_ref(), path).and_then(|pem| Caller::of_pem(&pem));
+        caller.map_or(true, |caller| {
+            caller.may_in(Role::Admin, client.journal().as_str())
+        })
+    })
 }
 
 async fn print_events(

@@ -40,6 +40,7 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_config::Program;
 use redoubt_env::Env;
 use redoubt_replay::Moment;
+use redoubt_security::ClusterTls;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
 
@@ -67,7 +68,7 @@ async fn main() -> ExitCode {
                 .towards_nodes(&Env::real())
                 .map_err(|e| Failure::io("use TLS", &e))?,
         };
-        run(&env, args.command).await
+        run(&env, &args.tls, args.command).await
     };
     match run.await {
         Ok(()) => ExitCode::SUCCESS,
@@ -110,7 +111,7 @@ async fn reader(env: &Env, source: Source) -> Result<Client, Failure> {
     }
 }
 
-async fn run(env: &Env, command: Command) -> Result<(), Failure> {
+async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failure> {
     match command {
         Command::Status { journal, output } => status::run(env, journal, output).await,
         Command::Tail {
@@ -204,7 +205,7 @@ async fn run(env: &Env, command: Command) -> Result<(), Failure> {
             follow,
             admin,
             output,
-        } => events::run(env, &client(env, journal), follow, admin, output).await,
+        } => events::run(env, tls, &client(env, journal), follow, admin, output).await,
         Command::Failover { journal, to } => failover::run(env, &client(env, journal), to.as_deref()).await,
         Command::Archive { command } => match command {
             ArchiveCommand::List { of } => archive::list(of).await,

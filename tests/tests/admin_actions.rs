@@ -136,6 +136,10 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         table.contains("takes over") && !table.contains("admin"),
         "{table}"
     );
+    for node in cluster.of_kind("journal") {
+        let log = cluster.log(&node.name);
+        assert!(!log.contains("ListActions"), "{log}");
+    }
     let (_, why) = says(&reader, &endpoints, "events --admin", 1).await;
     assert!(why.contains("an admin's certificate"), "{why}");
 

@@ -2,10 +2,10 @@
 # Only the targets that use `install` install system packages. `make up`, `make unit`, `make test` and `make lint` never do.
 
 CARGO ?= cargo
-# Where `make up` keeps its cluster, and its first port (7000 at first, later the one that it had).
+# The directory and the first port of `make up`'s cluster. A new cluster begins at port 7000, and an existing one keeps its ports.
 DIR ?= ./.redoubt
 PORT_BASE ?=
-# Random histories that `make nightly` lets each property of the journal's storage survive.
+# How many random histories `make nightly` runs for each property of the journal's storage.
 NIGHTLY_CASES ?= 100000
 # How long `make fuzz` runs each target.
 FUZZ_SECONDS ?= 60
@@ -13,38 +13,40 @@ FUZZ_SECONDS ?= 60
 COMPARE_COMMANDS ?= 1000000
 # How many threads the tests' proxies spread their clients over.
 PROXY_THREADS ?= 2
-# How many outages of each kind `make outages` makes, and how many rounds `make hosts`.
+# The outages of each kind in `make outages`, and the rounds of `make hosts`.
 OUTAGE_ROUNDS ?= 50
 HOSTS_ROUNDS ?= 200
-# How many reads each of the three parts of `make hunt` sees answered.
+# The completed reads in each of the three modes of `make hunt`.
 HUNT_READS ?= 10000000
 # How often `make client-mode` kills a replay in client mode.
 CLIENT_MODE_KILLS ?= 1000
-# How many folds under load, and how many kills during folds, `make folds` sees.
+# The compactions under load in `make folds`, and its kills during compactions.
 FOLDS ?= 20
 FOLD_KILLS ?= 100
-# How many keys of all types the server has that `make adoption` adopts.
+# The keys in the server that `make adoption` adopts.
 ADOPT_KEYS ?= 1000000
 # How many journals `make journals` writes to, and how many faults it injects.
 JOURNALS ?= 100
 JOURNALS_ROUNDS ?= 25
-# How many rounds of faults `make operator` sees, and how many edits of the members file `make members` makes for each service.
+# The rounds of faults in `make operator`, and the edits of the members file for each service in `make members`.
 OPERATOR_ROUNDS ?= 100
 MEMBER_EDITS ?= 100
+# How many handovers `make handovers` makes.
+VIP_HANDOVERS ?= 50
 # The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
-FROM ?= ab4c7f6
+FROM ?= a8f4d5b
 RELEASE ?= HEAD
-# The programs of a cluster, without the operator and without what tests and benchmarks need.
+# The programs of a cluster, without the operator, the tests and the benchmarks.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
 FUZZ_TARGETS := record values directory request pass reply stream psync
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-# Where the client libraries are that tests run against the proxy.
+# The directory of the client libraries that tests run against the proxy.
 CLIENTS := $(TARGET)/clients
 # Programs that this machine lacks. `$(FETCH) TOOL...` unpacks them.
 TOOLS := $(TARGET)/tools
 FETCH := tests/fetch-tools $(TOOLS)
 export PATH := $(abspath $(TOOLS))/bin:$(PATH)
-# What the Debian system has that packages are tested in.
+# The packages of the Debian system in which Redoubt's package is tested.
 DEBIAN_PACKAGES := adduser,ca-certificates,dbus,openssh-server,procps,redis-server,systemd
 # Where `make kubernetes` keeps the API server that it builds.
 KUBE_BUILT ?= $(TOOLS)/kubernetes-built/bin
@@ -62,7 +64,8 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
-.PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release sentinel-clients
+.PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
+.PHONY: sentinel-clients handovers
 .PHONY: bench bench-stock bench-append bench-connections bench-open bench-bases bench-journals
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server
 
@@ -77,30 +80,31 @@ help:
 	@echo 'make test-system  run all other tests, as root; lists and installs the system packages that are missing'
 	@echo 'make versions  fetch the servers of other versions that are tested, into $(TARGET)/servers'
 	@echo 'make nightly  run the storage property tests $(NIGHTLY_CASES) times instead of 256 (NIGHTLY_CASES=N for another number)'
-	@echo 'make fuzz   feed everything that reads bytes of a disk or a connection with what a fuzzer thinks of, $(FUZZ_SECONDS) s each (FUZZ_SECONDS=N)'
+	@echo 'make fuzz   fuzz the parsers of disk and network input, $(FUZZ_SECONDS) s each (FUZZ_SECONDS=N)'
 	@echo 'make clients  install the client libraries that tests run against the proxy'
 	@echo 'make sentinel-clients  run the Sentinel clients of go-redis, Jedis and Lettuce through failovers; needs Go, a JDK and Maven'
 	@echo 'make compare  $(COMPARE_COMMANDS) random commands to a plain Redis and through the proxy (COMPARE_COMMANDS=N, COMPARE_SEED=S)'
-	@echo 'make hunt   $(HUNT_READS) reads while everything is killed and stopped; none may see what is lost (HUNT_READS=N, HUNT_SEED=S)'
+	@echo 'make hunt   $(HUNT_READS) reads while everything is killed and stopped; none may see a lost write (HUNT_READS=N, HUNT_SEED=S)'
 	@echo 'make client-mode  $(CLIENT_MODE_KILLS) kills of a replay in client mode (CLIENT_MODE_KILLS=N, CLIENT_MODE_SEED=S)'
-	@echo 'make folds  $(FOLDS) folds under load, then $(FOLD_KILLS) kills while it folds (FOLDS=N, FOLD_KILLS=N)'
+	@echo 'make folds  $(FOLDS) compactions under load, then $(FOLD_KILLS) kills during compactions (FOLDS=N, FOLD_KILLS=N)'
 	@echo 'make adoption  a server with $(ADOPT_KEYS) keys is adopted while it is written to, and exported again (ADOPT_KEYS=N)'
 	@echo 'make journals  $(JOURNALS) journals under load while their nodes are killed and replaced (JOURNALS=N, JOURNALS_ROUNDS=N, JOURNALS_SEED=S)'
 	@echo 'make operator  $(OPERATOR_ROUNDS) rounds of faults in two data centres, in network namespaces (OPERATOR_ROUNDS=N, OPERATOR_SEED=S)'
 	@echo 'make members  $(MEMBER_EDITS) edits of the members file with crashes, for the journal and for etcd (MEMBER_EDITS=N, MEMBER_SEED=S)'
+	@echo 'make handovers  $(VIP_HANDOVERS) handovers of a virtual IP under load, with the longest pause of a client (VIP_HANDOVERS=N)'
 	@echo 'make kubernetes  the operator against two API servers of the newest tested Kubernetes, which it builds with Go'
 	@echo 'make upgrade  a rolling upgrade from the last release and back, under load (FROM=COMMIT)'
 	@echo 'make record-release  record the API and flags of a commit, which make test-system then holds later code to (RELEASE=COMMIT)'
 	@echo 'make lint   check formatting, clippy, the dependencies, and that release builds have no planted bugs'
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
-	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of what happens to hosts, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
+	@echo 'make hosts  $(HOSTS_ROUNDS) rounds of host faults, in network namespaces (HOSTS_ROUNDS=N, HOSTS_SEED=S)'
 	@echo 'make bench  compare with a stock Redis and with twemproxy: 5 minutes (ARGS="--proxy NAME=HOST:PORT" adds another proxy)'
 	@echo 'make bench-stock  the same with mixed loads, appendfsync always and dedicated connections: 20 minutes, and some 30 GB of disk in TMPDIR'
 	@echo 'make bench-append  compare the journal with a bare quorum append'
 	@echo 'make bench-connections  10,000 clients at once: memory and latency (fewer with their own server connections, where ulimit -Hn is below 20,200)'
 	@echo 'make bench-open    how long a node takes to open 10 GiB, and how much memory (12 GiB of disk)'
-	@echo 'make bench-bases   a fold, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
+	@echo 'make bench-bases   a compaction, full syncs, catching up and a killed master, with a gigabyte (8 GiB of disk)'
 	@echo 'make bench-journals  1, 10 and 100 journals on three nodes, beside separate nodes for each: 6 minutes at most'
 	@echo 'make clean  make down, then remove $(DIR) and everything built'
 
@@ -150,7 +154,7 @@ sentinel-clients: servers nextest test-build
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(sentinel::libraries::)'
 
-# A case that fails is kept in journal/proptest-regressions, and tried first from then on.
+# Proptest saves a failing case in journal/proptest-regressions, and tries it first from then on.
 nightly:
 	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal --features planted-bugs -- segment::tests raft::checkpoint
 
@@ -203,6 +207,9 @@ operator: servers networks release
 members: servers networks etcd release
 	MEMBER_EDITS=$(MEMBER_EDITS) $(LONG_RUN) --test operator -- --nocapture members::edits::
 
+handovers: servers networks release
+	VIP_HANDOVERS=$(VIP_HANDOVERS) $(LONG_RUN) --test operator -- --nocapture vip::handovers::
+
 kubernetes: servers networks schemas release
 	operator/tests/fetch-kubernetes $(KUBE_BUILT) --build
 	KUBE_BIN="$(abspath $(KUBE_BUILT))" KUBE_AWAY_SECONDS=60 $(LONG_RUN) --test operator -- --nocapture --test-threads=1 kubernetes::
@@ -219,8 +226,8 @@ record-release: clients
 	$(CLIENTS)/python/bin/python -B tests/released/releases.py record \
 		"$$(git log -1 --format=%cs-%h --abbrev=7 $(RELEASE))" "$$release/source" "$$release/bin"
 
-# Each target for FUZZ_SECONDS. What fails is kept in fuzz/artifacts, what reaches further in fuzz/corpus. Without a sanitizer, as
-# no crate of this project may hold unsafe code; the flags for coverage are not stable, hence the variable.
+# Runs each target for FUZZ_SECONDS. Failing inputs go to fuzz/artifacts, and inputs that reach new code go to fuzz/corpus. The project
+# has no unsafe code, so it needs no sanitizer. The coverage flags are unstable, so they need RUSTC_BOOTSTRAP.
 fuzz: cxx
 	@$(FETCH) cargo-fuzz
 	@export RUSTC_BOOTSTRAP=1; \
@@ -280,7 +287,7 @@ clean: down
 	rm -rf $(DIR)
 	$(CARGO) clean
 
-# Installs those of the system packages $(1) that are missing. None of them may bring a service. The others are unpacked.
+# Installs the missing system packages of $(1). A package that starts a service must be unpacked with $(FETCH) instead.
 install = tests/install-packages $(1)
 
 # Everything that `make test-system` needs besides the build.
@@ -321,13 +328,13 @@ etcd:
 api-server: etcd
 	@operator/tests/fetch-kubernetes $(TOOLS)/kubernetes/bin
 
-# Stock servers of the other versions that are tested, in $(TARGET)/servers: fetched once, from conda-forge and PyPI.
+# Fetches stock servers of the other tested versions into $(TARGET)/servers, once, from conda-forge and PyPI.
 versions:
 	@$(call install,python3-venv)
 	@$(FETCH) pip3
 	@tests/fetch-servers $(TARGET)/servers
 
-# A small Debian system as a file, which the packages are installed in: fetched again when its list of packages changes.
+# Fetches a small Debian system, in which tests install Redoubt's package. A change of DEBIAN_PACKAGES fetches it again.
 debian:
 	@$(call install,mmdebstrap dpkg-dev)
 	@mkdir -p $(TARGET); [ -f $(TARGET)/debian.tar ] && grep -qsxF $(DEBIAN_PACKAGES) $(TARGET)/debian.packages || { \
@@ -347,8 +354,7 @@ schemas:
 	}
 	@$(FETCH) helm
 
-# The client libraries of other languages, in the versions that tests/clients/ names: installed when they are missing or others
-# are named.
+# Installs the client libraries of other languages, unless the versions that tests/clients/ names are installed already.
 clients:
 	@$(call install,nodejs npm python3-venv)
 	@set -e; cmp -s tests/clients/requirements.txt $(CLIENTS)/python/requirements.txt || { \

@@ -1,8 +1,7 @@
 //! The interfaces between Redoubt and the machine: clocks, randomness, tasks, files and network.
 //!
 //! Every program's `run(config, env)` receives one [`Env`]. No service reads a clock, sleeps, spawns a task, or opens a file or socket
-//! directly. Clippy's `disallowed-methods` enforces this. A whole cluster can therefore run in one process, with time, network and disk
-//! driven by a seed.
+//! directly. Clippy's `disallowed-methods` enforces this. Tests can replace the files and the network.
 #![allow(
     clippy::disallowed_methods,
     reason = "this is the one place where the machine is touched"

@@ -93,6 +93,8 @@ async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl A
     tokens.progress(50, SOON).await;
     let fates = Fates::of(&cluster, lags_led).await;
     let (wiped, lags, dies) = (&fates.wiped, &fates.lags, &fates.dies);
+    // A leader that stops in order hands over first, and would not return with a leader's vote.
+    cluster.kill(&lags.name);
     cluster.dev("stop", &lags.name).await;
     tokens.progress(100, Duration::from_secs(30)).await;
     let old = identify(&wiped.address).await;

@@ -1,7 +1,8 @@
-//! Reports a command that was given up: to the log, and to the routes of its weight.
+//! Reports a command that the executor has given up. The report goes to the log, and to each route (webhook or program) that is configured
+//! for the command's weight.
 //!
-//! Raising an alarm never waits. Each pair of route and weight has its own queue and task, so neither a hung route nor a flood of light
-//! alarms delays the others. No message shows the webhook's URL, since any part of it may be a secret.
+//! Raising an alarm never waits. Each pair of route and weight has its own queue and task, so neither a hung route nor a flood of
+//! low-weight alarms delays the others. No message shows the webhook's URL, since any part of it may be a secret.
 
 use crate::{Command, ExecutorFlags, Weight, program};
 use redoubt_env::{Env, Task};
@@ -184,9 +185,9 @@ fn root_cause(error: reqwest::Error) -> String {
     cause.to_string()
 }
 
-/// Makes one short line without credentials from a text that may hold a target's garbage.
+/// Returns `text` as one short line without credentials. The text may contain arbitrary output of a target.
 pub(crate) fn quote(text: &str) -> String {
-    // Redact first: a cut could remove the `@` that marks a login.
+    // Redact before truncating: truncation could remove the `@` by which credentials are recognized.
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     redact(text).chars().take(QUOTE_MAX).map(printable).collect()
 }

@@ -1,4 +1,4 @@
-//! What a caller says about a command, and how a command fails.
+//! Defines the description of a command, and the ways in which a command fails.
 
 use std::time::Duration;
 
@@ -35,10 +35,11 @@ impl Weight {
     }
 }
 
-/// Describes a command. Equal descriptions count as repetitions of one command.
+/// The description of a command. Equal descriptions count as repetitions of one command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Command {
-    /// The host, cluster or container. Commands of one target share its connections, so whatever can hang alone needs its own name.
+    /// The host, cluster or container. Commands with the same target share its connections, so anything that can hang independently needs
+    /// its own target name.
     pub target: String,
     /// Verb and object, for logs and alarms: "restart orders".
     pub what: String,
@@ -60,13 +61,14 @@ impl Command {
         }
     }
 
-    /// For work that is long by nature: adds `extra` to each timeout and to the limit of time.
+    /// Adds `extra` to each timeout and to the overall time limit. Use it for work that always takes long.
     #[must_use]
     pub fn lasting(self, extra: Duration) -> Self {
         Command { extra, ..self }
     }
 
-    /// For polls, which the caller repeats anyway: one try. After a timeout, the next equal poll gets a longer one.
+    /// Limits the command to one try. Use it for polls, which the caller repeats anyway. After a timeout, the next equal poll gets a longer
+    /// timeout.
     #[must_use]
     pub fn once(self) -> Self {
         Command {
@@ -79,7 +81,8 @@ impl Command {
 /// Why a try or a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Another try may succeed. As the result of a command: the executor gave up, and the command may or may not have taken effect.
+    /// Another try may succeed. If a whole command returns this, the executor has given up, and the command may or may not have taken
+    /// effect.
     #[error("{0}")]
     Transient(String),
     /// The target refused. The executor gives up at once.

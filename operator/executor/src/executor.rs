@@ -1,4 +1,4 @@
-//! Takes a command through its tries.
+//! Runs a command, and retries it until it succeeds or the executor gives up.
 
 use crate::alarm::{Alarms, quote};
 use crate::history::History;
@@ -69,8 +69,8 @@ impl Executor {
             .await
     }
 
-    /// As [`run`](Self::run). `attempt` gets an idle connection of the command's target and weight if there is one. It connects
-    /// otherwise, and gives the connection back on success.
+    /// Like [`run`](Self::run), but reuses connections. `attempt` receives an idle connection for the command's target and weight, if there
+    /// is one. Otherwise it must connect. On success it returns the connection for reuse.
     ///
     /// # Errors
     /// As for `run`.

@@ -1,4 +1,4 @@
-//! Remembers the commands that failed lately: a poll's timeouts, and what has been reported. Pure.
+//! Remembers the commands that failed recently: how often a poll timed out, and which failures have been reported. Pure.
 
 use crate::Command;
 use redoubt_types::BootTime;
@@ -34,7 +34,7 @@ impl History {
         record.timeouts = record.timeouts.saturating_add(1);
     }
 
-    /// If a report is due, returns the number of failures that it stands for.
+    /// Records a failure. If a report is due, returns the number of failures since the last report.
     pub(crate) fn gave_up(&mut self, now: BootTime, command: &Command) -> Option<u64> {
         let record = self.record(now, command);
         record.unreported += 1;

@@ -25,13 +25,13 @@ impl Load {
         Ok(load)
     }
 
-    /// From 0, when nothing waits, to 100.
+    /// Returns the load, from 0 (no process waits for a resource) to 100.
     pub(crate) fn percent(&self) -> u8 {
         self.0.load(Relaxed)
     }
 }
 
-/// The pressure on the scarcest of CPU, memory and I/O, in percent. `read` returns a file of `/proc`.
+/// Returns the highest of the CPU, memory and I/O pressures, in percent. `read` returns the contents of a file in `/proc`.
 fn sample(read: impl Fn(&str) -> Option<String>) -> u8 {
     let number = |file: &str, label: &str| -> Option<f64> {
         let text = read(file)?;

@@ -8,15 +8,16 @@ use crate::scheduler::WAIT_MAX;
 use crate::{Command, ExecutorFlags, Weight};
 use std::time::Duration;
 
-/// What each failure multiplies the timeout by.
+/// The factor by which each failure multiplies the timeout.
 const GROWTH: f64 = 1.5;
-/// The most that failures and load together multiply a poll's timeout by. A poll that is lost hides a healed target until it ends.
+/// The largest factor by which failures and load together multiply a poll's timeout. If a poll is lost, the caller can't see that the
+/// target has recovered until that poll times out.
 const POLL_GROWTH_MAX: f64 = 2.5;
 /// The pause after the first try. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// The limits of a command of low weight, from which all others follow.
+/// The limits for a command of low weight. The limits for higher weights are derived from them.
 #[derive(Debug)]
 pub(crate) struct Policy {
     timeout: Duration,
@@ -47,7 +48,7 @@ impl Policy {
     pub(crate) fn time_limit(&self, command: &Command) -> Duration {
         let mut limit = self.time_limit;
         if command.is_poll {
-            // Polls that queue for a hung target must end about as soon as those that run.
+            // A poll that waits in the queue of a hung target must time out about as soon as a poll that is running.
             limit = limit.min(self.timeout.mul_f64(POLL_GROWTH_MAX) + WAIT_MAX);
         }
         weighted(limit, command.weight).saturating_add(command.extra)
@@ -62,7 +63,8 @@ impl Policy {
         (has_tries && pause < time_left).then_some(pause)
     }
 
-    /// Whether a poll may return to its first timeout. If every answer did that, most polls of a slow target would fail.
+    /// Whether the answer was fast enough to reset a poll's timeout to its first value. If every answer reset it, most polls of a slow
+    /// target would fail.
     pub(crate) fn is_prompt(&self, command: &Command, took: Duration) -> bool {
         took < self.timeout(command, 0, 0) / 2
     }

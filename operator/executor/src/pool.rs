@@ -1,4 +1,4 @@
-//! Keeps connections between commands.
+//! Keeps idle connections for reuse by later commands.
 //!
 //! A try connects only if its target and weight have no idle connection. So the scheduler's limit on tries also limits the connections.
 

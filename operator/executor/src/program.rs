@@ -18,7 +18,7 @@ struct Group(Child);
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // A child has an id only until it is reaped, so the id can't have been reused.
+        // `Child::id` returns `None` once the child is reaped, so this id can't belong to another process.
         if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
             let _ = kill_process_group(leader, Signal::KILL);
         }

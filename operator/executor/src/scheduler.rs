@@ -30,15 +30,15 @@ use std::time::Duration;
 const SLOT_TIME: Duration = Duration::from_millis(250);
 /// The longest wait of a try whose lane is empty.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(500);
-/// Waiting this long is worth one weight.
+/// A try that has waited this long ranks like a new try of the next higher weight.
 const AGEING: Duration = Duration::from_millis(100);
-/// How long a target stays a suspect after a slow try, unless a quick one clears it.
+/// How long a target stays a suspect after a slow try. A quick try ends the suspicion at once.
 const SUSPICION: Duration = Duration::from_secs(30);
 
-/// Names a try. Tickets sort in the order of service.
+/// The id of a try. Tickets sort in the order in which their tries are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket {
-    /// When the try has aged to the highest weight.
+    /// The time at which waiting has raised the try to the highest weight.
     due: BootTime,
     number: u64,
 }

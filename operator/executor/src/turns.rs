@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// How often the scheduler sees the time while tries wait.
+/// How often the scheduler runs while tries are waiting.
 const TICK: Duration = Duration::from_millis(25);
 
 pub(crate) struct Turns {
@@ -23,13 +23,13 @@ struct Dispatcher {
     changed: Notify,
 }
 
-/// Each entry belongs to a caller's future, so the callers bound the length.
+/// The scheduler and the wakers of the waiting tries. Each entry belongs to a caller's future, so the number of callers bounds the length.
 struct Queue {
     scheduler: Scheduler,
     wakers: BTreeMap<Ticket, oneshot::Sender<()>>,
 }
 
-/// A try's place in the scheduler, until it is dropped.
+/// A try's entry in the scheduler. Dropping it removes the entry.
 pub(crate) struct Turn<'a> {
     dispatcher: &'a Dispatcher,
     ticket: Ticket,
@@ -64,7 +64,7 @@ impl Turns {
             Turn { dispatcher, ticket }
         };
         dispatcher.changed.notify_one();
-        // This can't fail: only the end of `turn` drops the waker unused.
+        // This can't fail: the waker is dropped unused only when `turn` is dropped.
         let _ = woken.await;
         turn
     }
@@ -93,7 +93,8 @@ impl Turns {
 }
 
 impl Dispatcher {
-    /// Runs on its own task, so a burst of commands costs one pass over the queue and starts in the order of weight.
+    /// Wakes the tries that may start. It runs on its own task, so a burst of commands needs only one pass over the queue, and starts in
+    /// the order of weight.
     async fn run(self: Arc<Self>) {
         loop {
             let is_any_waiting = self.wake_admitted();
@@ -109,7 +110,7 @@ impl Dispatcher {
         let mut queue = lock(&self.queue);
         for ticket in queue.scheduler.admit(self.env.now()) {
             if let Some(waker) = queue.wakers.remove(&ticket) {
-                // If the caller has just gone, its `Turn` frees the place.
+                // If the caller was just cancelled, dropping its `Turn` removes the entry.
                 let _ = waker.send(());
             }
         }

@@ -62,7 +62,7 @@ impl Etcd {
             self.contact = Some((contact.header.member_id, (*url).clone()));
         }
         for (address, _, Status { header, .. }) in statuses {
-            // The file may pair a client URL with another peer URL than its present owner has.
+            // The file may pair this client URL with the wrong peer URL. So prefer the peer URL of the member that actually answered.
             let mut members = report.roster.iter().flat_map(|roster| &roster.members);
             let member = members.find(|member| member.peer.id == header.member_id);
             let address = member.map_or(address, |member| &member.peer.address);
@@ -72,14 +72,15 @@ impl Etcd {
                 cluster: Some(format!("{:x}", header.cluster_id)),
                 knows: Vec::new(),
             };
-            // A stranger at a member's new client URL must not hide behind that member.
+            // A process of another cluster may answer at a member's new client URL. Its answer must take precedence over the member's, or
+            // the conflict would go unnoticed.
             let is_foreign = report
                 .roster
                 .as_ref()
                 .is_some_and(|roster| answer.cluster.as_ref() != Some(&roster.cluster));
             match (is_foreign, member, &report.roster) {
                 (true, ..) => drop(report.answers.insert(address.clone(), answer)),
-                // It has just been removed, and is about to exit.
+                // This member has just been removed, and is about to exit.
                 (false, None, Some(_)) => {}
                 _ => drop(report.answers.entry(address.clone()).or_insert(answer)),
             }
@@ -87,7 +88,8 @@ impl Etcd {
         Ok(report)
     }
 
-    /// etcd 3.4 lists members from local state. A linearizable read first proves the quorum and brings that state up to date.
+    /// Returns the members, as confirmed by a quorum. etcd 3.4 lists members from local state. So a linearizable read comes first: it
+    /// proves that there is a quorum, and brings that state up to date.
     async fn confirmed_members(&self, url: &str) -> Result<MemberList, Failure> {
         let any_key = json!({"key": "AA==", "count_only": true});
         self.gateway
@@ -96,7 +98,7 @@ impl Etcd {
         self.gateway.read(url, "cluster/member/list", json!({})).await
     }
 
-    /// Asks once for a change, and returns etcd's remark. Only a later roster shows whether it took effect.
+    /// Requests a change once, and returns etcd's message. Only a later roster shows whether the change took effect.
     pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
         let nobody = || Failure::Transient("no voter can take the request".to_owned());
         let (contact, url) = self.contact.as_ref().ok_or_else(nobody)?;
@@ -106,7 +108,8 @@ impl Etcd {
                 json!({"peerURLs": [address], "isLearner": true}),
             ),
             Change::Promote(peer) => ("cluster/member/promote", json!({"ID": peer.id.to_string()})),
-            // A leader hands over first, so that clients need not wait for an election. The next request removes it.
+            // Transfer the leadership before removing the leader, so that clients need not wait for an election. The next request removes
+            // the member.
             Change::Remove(peer) if peer.id == *contact => {
                 let heir = roster
                     .voters()

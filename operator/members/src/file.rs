@@ -12,11 +12,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The most members that a journal takes.
+/// The most members that a journal can have.
 pub(crate) const MEMBERS_MAX: usize = 9;
 const HUNG_AFTER: Duration = Duration::from_secs(30);
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
-/// A shorter limit would take an ordinary start for a failure.
+/// The minimum for `hung-after` and `replace-after`. With less, a normal start would count as a failure.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,11 +28,11 @@ pub(crate) struct MembersFile {
     pub(crate) members: Vec<Listed>,
 }
 
-/// A member as the file asks for it.
+/// A member's entry in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) name: String,
-    /// `None` if somebody else runs it.
+    /// The host that runs the member, or `None` if the operator does not run it.
     pub(crate) host: Option<String>,
     /// Where its peers reach it: `host:port` for the journal, a URL for etcd.
     pub(crate) address: String,
@@ -141,7 +141,7 @@ pub(crate) fn socket(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, socket)| socket)
 }
 
-/// The journal addresses that can still be read in a file that does not parse.
+/// Returns the journal addresses that are still readable in a file that does not parse.
 pub(crate) fn salvage_addresses(bytes: &[u8]) -> Vec<String> {
     let address = |line| {
         let table: toml::Table = toml::from_str(line).ok()?;
@@ -201,7 +201,7 @@ fn setting(service: Service, key: &str, value: &toml::Value) -> Result<String, S
     }
 }
 
-/// Gives each IP address one spelling, since members are matched by address.
+/// Parses an address, and normalizes the spelling of an IP address, since members are matched by address.
 fn host_and_port(text: &str) -> Result<String, String> {
     let address = parse_address(text)?;
     match address.parse::<SocketAddr>() {

@@ -62,7 +62,8 @@ pub(crate) fn workload(service: Service, listed: &Listed) -> Workload {
     })
 }
 
-/// The first member of a new etcd. etcd derives its ids from `nonce`, so they differ from those of any earlier cluster.
+/// Returns the workload of the first member of a new etcd. etcd derives its ids from `nonce`, so they differ from those of any earlier
+/// cluster.
 pub(crate) fn founding(listed: &Listed, nonce: u64) -> Workload {
     with_etcd_flags(workload(Service::Etcd, listed), |flags| {
         flags.insert(STATE.to_owned(), "new".to_owned());
@@ -70,7 +71,8 @@ pub(crate) fn founding(listed: &Listed, nonce: u64) -> Workload {
     })
 }
 
-/// A learner of etcd that has never run. It names the others by id, since a member that moves shares its name with its predecessor.
+/// Returns the workload of an etcd learner that has never run. Its flags name the other members by id, because a member that moves has the
+/// same name at its old and its new address.
 pub(crate) fn joining(listed: &Listed, roster: &Roster) -> Workload {
     let peers = roster.members.iter().map(|member| &member.peer);
     let others = peers.filter(|peer| peer.address != listed.address);

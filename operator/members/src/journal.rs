@@ -1,4 +1,4 @@
-//! The adapter for the journal. It changes the members of `default`, and the nodes carry each change over to the named journals.
+//! The adapter for the journal. It changes the members of `default`, and the nodes apply each change to the named journals.
 
 use crate::step::Change;
 use crate::world::{Answer, Health, Member, Peer, Report, Roster, Targets};
@@ -13,11 +13,11 @@ use redoubt_types::{ClusterId, JournalName, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The executor's name for the nodes. The client asks them side by side, and has its own deadline for each.
+/// The executor's single target name for all nodes. The client asks the nodes concurrently, and has its own deadline for each.
 const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
-/// These troubles of a copy end without a restart. A node reports them only as text.
+/// The problems of a copy that end without a restart. They are matched as text, because a node reports them only as text.
 const PASSING_TROUBLES: [&str; 4] = [
     "it has no copy yet",
     "this node is opening its log",
@@ -59,7 +59,7 @@ impl Journal {
         }
     }
 
-    /// If several clusters answer, it prefers the roster of `followed`.
+    /// Asks the nodes for their status. If several clusters respond, the report has the roster of the `followed` cluster if possible.
     pub(crate) async fn observe(
         &mut self,
         targets: &Targets,
@@ -98,7 +98,8 @@ impl Journal {
         Ok(report)
     }
 
-    /// The list must follow the leader's status. An earlier one could call the previous change complete beside the members of the next.
+    /// Builds the roster from the leader's status and the list of journals. The list must be fetched after the status. An older list could
+    /// report the previous change as complete, while the status already shows the members after the next change.
     async fn roster(&mut self, cluster: ClusterId, status: NodeStatus) -> Result<Roster, Failure> {
         let leader = self
             .leader
@@ -108,7 +109,7 @@ impl Journal {
         let mut members: Vec<_> = status.standings.into_iter().map(member).collect();
         let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
         for voter in members.iter_mut().filter(|m| m.votes && m.health == Health::Well) {
-            // A member that moves shares its name with its successor, and a list has only one node of each name.
+            // A member that moves has the same name as its successor, and a list shows only one node for each name. So ask the node itself.
             let has_namesake = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
             voter.closed = if has_namesake && !unfinished.is_empty() {
                 let node = connect(&self.env, vec![voter.peer.address.clone()], Some(cluster));
@@ -140,7 +141,7 @@ impl Journal {
             .await
     }
 
-    /// The client makes this safe to interrupt, and safe for two operators at once.
+    /// Bootstraps the journal on these nodes. The client makes this safe to interrupt, and safe for two operators at once.
     pub(crate) async fn bootstrap(
         &self,
         addresses: &[String],
@@ -159,7 +160,7 @@ impl Journal {
         Ok(format!("the cluster is {cluster}"))
     }
 
-    /// Asks once for a change, and returns the leader's remark. Only a later roster shows whether it took effect.
+    /// Requests a change once, and returns the leader's message. Only a later roster shows whether the change took effect.
     pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
         let well = roster.voters().filter(|voter| voter.health == Health::Well);
         let nodes = connect(
@@ -177,7 +178,7 @@ impl Journal {
         let answer = match change {
             Change::Add { address, id, .. } => {
                 let new = self.join(nodes, address, node_id(*id)?).await.map_err(failure)?;
-                // `Add` refuses a name that is in use. The first step of a replacement makes the same learner, and allows it.
+                // `Add` refuses a name that is in use. The first step of a replacement also adds a learner, and accepts such a name.
                 match roster
                     .members
                     .iter()
@@ -312,7 +313,7 @@ fn connect(env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Cli
     )
 }
 
-/// Each command has one try, since the next one needs a new plan.
+/// Returns a command with a single try, because a retry needs a new plan.
 fn command(weight: Weight, what: &str) -> Command {
     Command::new(weight, TARGET, what).lasting(DEADLINE).once()
 }

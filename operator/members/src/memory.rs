@@ -1,4 +1,4 @@
-//! What an operator remembers from one plan to the next. None of it is stored. Pure.
+//! Holds the state that an operator keeps from one plan to the next. None of it is persisted. Pure.
 
 use crate::file::MembersFile;
 use crate::outage::Outages;
@@ -8,10 +8,10 @@ use crate::{Service, flags};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// For this long after a restart, what the journal's leader knows may describe the earlier process.
+/// For this long after a node's restart, the journal's leader may still report the state of the old process.
 const RESTART_PAUSE: Duration = Duration::from_secs(7);
-/// For so many plans, a step that has failed lets others go first. A duration would not do: two steps that fail slowly would use it up
-/// for each other.
+/// The number of plans for which a failed step lets other steps go first. A duration would not work: if two steps both fail slowly, the
+/// delay of each would expire while the other runs.
 const POSTPONED_PLANS: u32 = 40;
 
 #[derive(Debug, Default)]
@@ -20,16 +20,18 @@ pub(crate) struct Memory {
     pub(crate) roster: Option<Roster>,
     pub(crate) down: Outages,
     pub(crate) closed: Outages,
-    /// What is left of [`RESTART_PAUSE`].
+    /// The remaining part of [`RESTART_PAUSE`].
     pub(crate) restart_pause: Duration,
-    /// A process that was restarted while down, and how long ago. The trial ends when it or a quorum answers, or after `replace-after`.
+    /// The trial restart: the address of a process that was restarted while it was down, and the time since then. The trial ends when that
+    /// process or a quorum responds, or after `replace-after`.
     pub(crate) trial: Option<(String, Duration)>,
     /// The steps that have failed, each with the number of plans for which it still waits.
     postponed: Vec<(Step, u32)>,
 }
 
 impl Memory {
-    /// Remembers the report's roster. If that is another cluster's, it is taken out of the report, so that no rule acts on it.
+    /// Remembers the report's roster. If the roster belongs to another cluster, removes it from the report instead, so that no rule acts on
+    /// it.
     pub(crate) fn follow(&mut self, file: Option<&MembersFile>, world: &mut World) {
         if let Some(recovered) = self.roster.as_ref().and_then(|old| recovered(old, world)) {
             self.roster = Some(recovered);
@@ -72,7 +74,7 @@ impl Memory {
         });
     }
 
-    /// Records that a step is being taken. It may be interrupted, and then has no outcome.
+    /// Records the start of a step. If the step is interrupted, no outcome is recorded later.
     pub(crate) fn attempt(&mut self, service: Service, step: &Step) {
         match &*step.request {
             Request::Host { workload, verb, .. } => {
@@ -111,8 +113,8 @@ impl Memory {
     }
 }
 
-/// The cluster that `redoubt recover` has made of a member of `old`. That member keeps its id, so the lost nodes still list it. Only
-/// its own answer says where it belongs.
+/// Returns the roster of the new cluster, if `redoubt recover` has made one from a member of `old`. That member keeps its id, so the lost
+/// nodes still list it. Only the member's own response shows which cluster it belongs to.
 fn recovered(old: &Roster, world: &World) -> Option<Roster> {
     world.report.answers.values().find_map(|answer| {
         let cluster = answer.cluster.clone().filter(|cluster| *cluster != old.cluster)?;
@@ -128,7 +130,7 @@ fn recovered(old: &Roster, world: &World) -> Option<Roster> {
     })
 }
 
-/// Whether no voter of `old` can have data left.
+/// Whether it is certain that no voter of `old` has any data left.
 fn is_gone(old: &Roster, file: Option<&MembersFile>, world: &World) -> bool {
     let may_return = |voter: &Member| {
         world.answer(&voter.peer.address).is_none()

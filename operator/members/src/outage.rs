@@ -1,6 +1,7 @@
-//! How long each member has been down, or has kept a named journal closed. Pure.
+//! Measures how long each member has been down, or has had a closed copy of a named journal. Pure.
 //!
-//! An outage pauses while it can't be observed. It ends only when an observation shows that it is over.
+//! The clock of an outage pauses while the operator can't observe the member. An outage ends only when an observation shows that it is
+//! over.
 
 use crate::file::MembersFile;
 use crate::step::Verb;
@@ -15,12 +16,13 @@ pub(crate) struct Outages(BTreeMap<String, Outage>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
     lasted: Duration,
-    /// The part of `lasted` in which the others had a quorum. After a long power cut, the last member to start is not replaced.
+    /// The part of `lasted` during which the other members had a quorum. Only this time counts towards a replacement, so the last member to
+    /// start after a long power cut is not replaced.
     pub(crate) with_quorum: Duration,
     /// The value of `lasted` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
     host: Option<String>,
-    /// See [`Outages::notice_restarts`].
+    /// The last incarnation seen of the process. [`Outages::notice_restarts`] uses it to detect restarts.
     incarnation: Option<String>,
     is_paused: bool,
 }
@@ -31,10 +33,10 @@ impl Outages {
         self.0.get(address).filter(|outage| !outage.is_paused)
     }
 
-    /// Counts `elapsed` for the members and processes that are down while their host answers.
+    /// Adds `elapsed` to the outage of each member or process that is down while its host answers.
     pub(crate) fn count_down(&mut self, file: &MembersFile, world: &World, elapsed: Duration) {
         let is_down = |address: &str| match world.member_at(address) {
-            // It works for another cluster, and no restart changes that.
+            // The process belongs to another cluster, and a restart would not change that.
             Some(_) if world.is_foreign(address) => false,
             Some(member) => world.health(member) == Health::Down,
             None => world.answer(address).is_none(),
@@ -58,7 +60,7 @@ impl Outages {
         );
     }
 
-    /// Counts `elapsed` for the journal nodes that have a closed copy.
+    /// Adds `elapsed` to the outage of each journal node that has a closed copy.
     pub(crate) fn count_closed(&mut self, world: &World, elapsed: Duration) {
         let roster = world.report.roster.as_ref();
         let closed = roster
@@ -71,7 +73,7 @@ impl Outages {
         });
     }
 
-    /// Counts each new incarnation as a restart, whoever has caused it. Returns whether there was one.
+    /// Records each new incarnation as a restart, even if this operator did not cause it. Returns whether there was a restart.
     pub(crate) fn notice_restarts(&mut self, world: &World) -> bool {
         let mut is_any = false;
         for process in world.processes.iter().filter(|process| process.is_running()) {
@@ -88,7 +90,8 @@ impl Outages {
         is_any
     }
 
-    /// `confirmed` maps addresses to hosts. Any other outage pauses if it `may_last`, and else ends.
+    /// Extends or starts the outages in `confirmed`, which maps addresses to hosts. Any other outage pauses if `may_last` returns true, and
+    /// ends otherwise.
     fn count(
         &mut self,
         world: &World,
@@ -119,7 +122,8 @@ impl Outages {
         };
         match verb {
             Verb::Revive | Verb::Restart { .. } => outage.restarted_at = Some(outage.lasted),
-            // New settings put off the replacement, but not the restart that applies them.
+            // The member was already restarted in vain, and now gets new settings. Reset only the time that counts towards its replacement.
+            // Keep the outage, so that the restart that applies the settings is not delayed.
             Verb::Configure if outage.restarted_at.is_some() => outage.with_quorum = Duration::ZERO,
             Verb::Found | Verb::Start | Verb::Configure => self.end(address),
             Verb::Seal | Verb::Discard => {}
@@ -132,12 +136,13 @@ impl Outages {
 }
 
 impl Outage {
-    /// Restarts come after 1, 3, 7, … times `hung_after`, so a member that is only slow to start gets the time that it needs.
+    /// Whether the next restart is due. Restarts come after 1, 3, 7, … times `hung_after`, so a member that is only slow to start gets the
+    /// time that it needs.
     pub(crate) fn is_restart_due(&self, hung_after: Duration) -> bool {
         self.lasted >= hung_after.saturating_add(2 * self.restarted_at.unwrap_or_default())
     }
 
-    /// Whether it has gone on for `duration` after a restart.
+    /// Whether the outage has continued for `duration` since the latest restart.
     pub(crate) fn has_outlasted_restart(&self, duration: Duration) -> bool {
         self.restarted_at.is_some_and(|at| self.lasted - at >= duration)
     }

@@ -32,7 +32,7 @@ use crate::step::{Plan, Request, Step, Verb};
 use crate::world::{Process, World};
 use redoubt_workload::Workload;
 
-/// All that a decision depends on.
+/// All inputs of a decision.
 pub(crate) struct Planner<'a> {
     pub(crate) file: &'a MembersFile,
     pub(crate) world: &'a World,
@@ -49,7 +49,7 @@ impl Planner<'_> {
     }
 
     fn first_rule(&self) -> Plan {
-        // The first two rules take nothing but a duration from the file, so they apply even if it is refused.
+        // The first two rules use only a duration from the file, so they apply even if the file is refused.
         self.seal()
             .or_else(|| self.restart_failed())
             .or_else(|| self.contradiction().map(Plan::Refuse))
@@ -60,7 +60,7 @@ impl Planner<'_> {
             })
     }
 
-    /// Why a step must wait, whichever rule asks for it.
+    /// Returns the reason why the plan's step must wait, if there is one. These checks apply to the steps of all rules.
     fn objection(&self, plan: &Plan) -> Option<&'static str> {
         let Plan::Take { step, .. } = plan else {
             return None;
@@ -77,7 +77,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Passes over the steps that have just failed. Only a rule that no later one relies on may use this.
+    /// Returns the first plan whose step has not failed recently. A rule may use this only if no later rule relies on its step having been
+    /// taken.
     fn first_due(&self, mut plans: impl Iterator<Item = Plan>) -> Option<Plan> {
         plans.find(|plan| !self.is_postponed(plan))
     }
@@ -86,7 +87,7 @@ impl Planner<'_> {
         matches!(plan, Plan::Take { step, .. } if self.memory.is_postponed(step))
     }
 
-    /// Why the file can't describe what is there.
+    /// Returns how the file contradicts the observed hosts and members, if it does.
     fn contradiction(&self) -> Option<String> {
         for listed in &self.file.members {
             let name = &listed.name;
@@ -131,7 +132,8 @@ impl Planner<'_> {
             .is_some_and(|outage| outage.with_quorum >= self.file.replace_after)
     }
 
-    /// The lease lives in the journal, so the steps that bring the journal up can't wait for it.
+    /// Marks a step for the journal as not needing the lease. The lease is stored in the journal, so the steps that bring the journal up
+    /// can't wait for it.
     fn without_lease(&self, mut plan: Plan) -> Plan {
         if let (Plan::Take { step, .. }, Service::Journal) = (&mut plan, self.world.service) {
             step.needs_lease = false;

@@ -25,7 +25,8 @@ const PLAN_LIFE: Duration = Duration::from_millis(500);
 /// How long one step keeps asking the service for a change, and how often.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
-/// The most that one observation adds to an outage. An operator that was suspended knows nothing about that time.
+/// The most time that one observation adds to an outage. If the operator was suspended, it does not know whether the member was down
+/// meanwhile.
 const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(10);
 
 /// One service and its members file.
@@ -37,7 +38,7 @@ pub struct Quorum {
     path: PathBuf,
     /// The file as it was last read.
     bytes: Option<Vec<u8>>,
-    /// The last file that parsed. While a later one does not, it only says where to ask.
+    /// The last file that parsed. While the current file does not parse, this one supplies only the addresses to ask.
     file: Option<MembersFile>,
     targets: Targets,
     memory: Memory,
@@ -56,7 +57,8 @@ enum Adapter {
 }
 
 impl Quorum {
-    /// Does no I/O. `env` must reach journal nodes with TLS already, if they need it. The file names the certificates for etcd.
+    /// Creates a quorum without doing I/O. If the journal nodes need TLS, `env` must already be configured for it. The certificates for
+    /// etcd come from the file.
     pub fn new(env: &Env, executor: &Executor, fleet: &Fleet, service: Service, file: &Path) -> Self {
         Quorum {
             env: env.clone(),
@@ -122,7 +124,8 @@ impl Quorum {
         done.map(Outcome::Done)
     }
 
-    /// The sorted client addresses of the voters that `plan` last saw confirmed. Before that, those of the members that run or are listed.
+    /// Returns the sorted client addresses of the voters in the last confirmed roster. Until `plan` has seen such a roster, returns the
+    /// addresses of the members that run or are listed.
     pub fn endpoints(&self) -> Vec<String> {
         let clients: BTreeSet<_> = match &self.memory.roster {
             Some(roster) => roster.voters().filter_map(|voter| voter.client.clone()).collect(),
@@ -132,7 +135,7 @@ impl Quorum {
         clients.into_iter().collect()
     }
 
-    /// The error is the plan for a file or a service that can't be read.
+    /// Returns the next plan. If the file or the service can't be read, the error holds the plan for that case.
     async fn decide(&mut self) -> Result<Plan, Plan> {
         let file = self.read_file().await;
         // A bad file must not keep the operator from finding the journal.
@@ -191,7 +194,8 @@ impl Quorum {
         Ok(world)
     }
 
-    /// The last resort for nodes that somebody else runs: the legible lines of a bad file, and the endpoints of the instances.
+    /// Guesses the addresses of nodes that the operator does not run, as a last resort. It uses the readable lines of a bad file, and the
+    /// endpoints of the instances.
     fn traces_of_nodes(&self, sights: &Sights) -> Targets {
         let mut addresses = salvage_addresses(self.bytes.as_deref().unwrap_or_default());
         for sight in sights.values() {
@@ -227,7 +231,7 @@ impl Quorum {
             }
             Adapter::Etcd(etcd) => etcd.observe(&self.targets, tls).await?,
         };
-        // A file that names a member of another cluster must not lead the endpoints there.
+        // If the file names a member of another cluster, `endpoints` must not return that member's address.
         let clusters: BTreeSet<_> = world.report.clusters().map(|(_, cluster)| cluster).collect();
         self.sees_two_clusters = clusters.len() > 1;
         self.memory.follow(self.file.as_ref(), world);

@@ -1,4 +1,4 @@
-//! What the planner returns.
+//! Defines the plans and steps that the planner returns.
 
 use crate::world::Peer;
 use redoubt_workload::Workload;
@@ -17,9 +17,9 @@ pub enum Plan {
         /// Its reason.
         why: String,
     },
-    /// Nothing can safely be done now, and why.
+    /// Nothing can safely be done now. The text gives the reason.
     Wait(String),
-    /// The file is unreadable or would destroy the quorum, and why.
+    /// The file is unreadable or would destroy the quorum. The text gives the reason.
     Refuse(String),
 }
 
@@ -32,7 +32,7 @@ pub enum Outcome {
     Skipped,
 }
 
-/// One request to a host or to the service. It displays as what is done: "add journal-4 as a learner".
+/// One request to a host or to the service. It displays as an action, such as "add journal-4 as a learner".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Step {
@@ -41,7 +41,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// False only for steps that create the journal or bring it back. Any operator may take those, with `Token::NONE`.
+    /// Whether the step needs the operator's lease. Only the steps that create or revive the journal don't. Any operator may take those,
+    /// with `Token::NONE`.
     pub fn needs_lease(&self) -> bool {
         self.needs_lease
     }
@@ -70,7 +71,7 @@ pub(crate) enum Verb {
     /// Starts the first member of a new etcd.
     Found,
     Start,
-    /// See [`crate::flags`].
+    /// Changes etcd's flags so that the member can't start without its data. [`crate::flags`] explains why.
     Seal,
     Configure,
     Revive,
@@ -85,7 +86,7 @@ pub(crate) enum Verb {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Change {
-    /// A journal node has an id before it is added. etcd assigns one.
+    /// Adds a learner. Only a journal node has an `id` at this point: etcd assigns the id when it adds the member.
     Add {
         name: String,
         address: String,

@@ -1,4 +1,4 @@
-//! What the hosts and the service say, in terms that fit both services. Pure.
+//! Describes the observed state of the hosts and the service, with types that fit both the journal and etcd. Pure.
 
 use crate::file::{Listed, MembersFile, socket};
 use crate::step::Change;
@@ -31,30 +31,30 @@ pub(crate) struct Process {
     pub(crate) removing: bool,
 }
 
-/// Whom an adapter asks: pairs of a peer address and a client address.
+/// The members that an adapter asks, as pairs of a peer address and a client address.
 pub(crate) type Targets = BTreeSet<(String, String)>;
 
-/// What an adapter found out.
+/// An adapter's observation of the service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// By peer address.
+    /// The responses, by peer address.
     pub(crate) answers: BTreeMap<String, Answer>,
     /// Why the others did not answer, by peer address.
     pub(crate) errors: BTreeMap<String, String>,
     /// The clusters whose quorum a journal node has confirmed. Only the leader gives the roster.
     pub(crate) quorums: BTreeSet<String>,
     pub(crate) roster: Option<Roster>,
-    /// A cluster that has given its roster, but that the operator does not follow.
+    /// A cluster that returned its roster, but is not the cluster that this operator manages.
     pub(crate) foreign: Option<String>,
 }
 
-/// What a process says about itself.
+/// A process's response about itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) id: u64,
     /// The peer address by which it knows itself.
     pub(crate) address: String,
-    /// `None` from a journal node that has neither been bootstrapped nor joined.
+    /// Its cluster, or `None` if it is a journal node that has neither been bootstrapped nor joined a cluster.
     pub(crate) cluster: Option<String>,
     /// The ids of the members in a journal node's own log.
     pub(crate) knows: Vec<u64>,
@@ -65,7 +65,8 @@ pub(crate) struct Answer {
 pub(crate) struct Roster {
     pub(crate) cluster: String,
     pub(crate) members: Vec<Member>,
-    /// The journals that have not followed the last change, and why. Until they have, former members may still be needed.
+    /// The journals that have not yet applied the last membership change, with the reasons. Until they have, they may still need former
+    /// members.
     pub(crate) unfinished: BTreeMap<String, String>,
 }
 
@@ -75,7 +76,7 @@ pub(crate) struct Member {
     /// `None` until a member of etcd has run.
     pub(crate) client: Option<String>,
     pub(crate) votes: bool,
-    /// The service's view. [`World::health`] adds the host's.
+    /// The health as the service reports it. [`World::health`] combines this with the host's report.
     pub(crate) health: Health,
     /// The named journals whose copy on this voter has failed, and why.
     pub(crate) closed: BTreeMap<String, String>,
@@ -93,13 +94,13 @@ pub(crate) struct Peer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Well,
-    /// It lags, or the signs disagree. The planner neither counts on it nor repairs it.
+    /// The member lags, or the observations disagree. The planner neither relies on it nor repairs it.
     Doubtful,
     Down,
 }
 
 impl World {
-    /// The hosts' part, with an empty report.
+    /// Builds an observation from the hosts' answers. The service's report is left empty.
     pub(crate) fn new(service: Service, sights: &Sights) -> World {
         let (mut hosts, mut processes) = (BTreeMap::new(), Vec::new());
         let mut has_instances = false;
@@ -146,7 +147,7 @@ impl World {
         self.report.roster.as_ref()?.at(address)
     }
 
-    /// Whether the address answers for another cluster than the roster's.
+    /// Whether the process at `address` belongs to a different cluster than the roster.
     pub(crate) fn is_foreign(&self, address: &str) -> bool {
         let cluster = self.answer(address).and_then(|answer| answer.cluster.as_ref());
         cluster
@@ -154,7 +155,7 @@ impl World {
             .is_some_and(|(cluster, roster)| *cluster != roster.cluster)
     }
 
-    /// The process that is where the file wants it.
+    /// Returns the process with the host, name and address that the file lists.
     pub(crate) fn process(&self, listed: &Listed) -> Option<&Process> {
         self.processes.iter().find(|process| process.is(listed))
     }
@@ -183,7 +184,7 @@ impl World {
         let answers = self.answer(&member.peer.address).is_some();
         match member.health {
             _ if self.has_lost_its_data(member) => Health::Down,
-            // A process can go on for a while on deleted files.
+            // A process can keep running for a while after its files are deleted.
             _ if process.is_some_and(|process| !process.container.has_data) => Health::Down,
             Health::Well if !answers || process.is_some_and(|process| !process.is_running()) => {
                 Health::Doubtful
@@ -253,7 +254,8 @@ impl Process {
 }
 
 impl Listed {
-    /// The operator does not choose the name of a member that somebody else runs, so there only the address counts.
+    /// Whether this entry describes `member`. The operator does not choose the name of a member that it does not run, so only the address
+    /// is compared for such a member.
     pub(crate) fn is(&self, member: &Member) -> bool {
         self.address == member.peer.address && (self.host.is_none() || member.peer.may_be_called(&self.name))
     }

@@ -1,7 +1,8 @@
-//! Keeps the journal bounded: the holder writes bases, and the nodes trim what a base covers.
+//! Bounds the size of the journal: the lease holder writes bases, and the nodes trim the log that a base covers.
 //!
-//! Size alone is not enough as a trigger. Renewals fill the log without moving the offset, and a node keeps the whole log from the first
-//! commit after the base. So even one small commit must be covered in time. With a base at the tail, nodes trim renewals by themselves.
+//! The size of the commits is not enough as a trigger. Lease renewals fill the log without moving the offset, and a node keeps the whole
+//! log from the first commit after the base. So even one small commit must get a new base eventually. Once a base is at the tail, the nodes
+//! trim renewals by themselves.
 
 use crate::writer::Writer;
 use bytes::Bytes;
@@ -55,7 +56,7 @@ fn is_due(uncovered_bytes: u64, base_age: Option<Duration>) -> bool {
         || (uncovered_bytes > 0 && base_age.is_none_or(|age| age >= AGE_MAX))
 }
 
-/// Writes a base unless the journal's own is good enough, and returns the one that the journal has then.
+/// Writes a base unless the journal already has one that is recent enough. Returns the journal's base afterwards.
 async fn compact(writer: &Writer) -> Result<Option<Base>, Box<dyn Error + Send + Sync>> {
     let journal = writer.client.describe(STEP_DEADLINE).await?;
     if !needs_base(writer, journal.base.as_ref()) {
@@ -90,8 +91,8 @@ async fn compact(writer: &Writer) -> Result<Option<Base>, Box<dyn Error + Send +
     Ok(Some(base))
 }
 
-/// The addresses of the present members, which may have changed since the lease was taken. An endpoint that answered wins over the
-/// member's own address.
+/// Returns the addresses of the current members, which may have changed since the lease was taken. An endpoint at which a member responded
+/// is preferred to the address that the member advertises.
 async fn members(client: &Client) -> Vec<String> {
     let mut addresses = BTreeMap::new();
     for (endpoint, status) in client.status().await {

@@ -6,13 +6,13 @@ use redoubt_rdb::{RdbError, RdbReader};
 use redoubt_resp::stream::{commands, encode_command};
 use redoubt_types::{Base, BaseChecksum, BaseName, Chain, Db, Offset, ReplId, WallTime};
 
-/// Keys with this prefix are the store's own. Callers never see them.
+/// The prefix of the store's internal keys. Callers never see them.
 pub(crate) const RESERVED: &str = "redoubt-store:";
 const FORMAT_KEY: &str = "redoubt-store:format";
 const EPOCH_KEY: &str = "redoubt-store:epoch";
 const FORMAT: &str = "1";
 
-/// What a base's manifest names as its author.
+/// The author's name in the manifest of a base.
 pub(crate) const AUTHOR: &str = "redoubt-operator";
 
 /// The content after a whole number of transactions.
@@ -80,10 +80,10 @@ impl Image {
         Ok(())
     }
 
-    /// A new holder's epoch, and the first changes that it must commit.
+    /// Returns a new holder's epoch, and the first changes that the holder must commit.
     ///
-    /// The journal's own epoch starts at 1 again if the journal is lost, and sites would refuse every token from then on. So the epoch is
-    /// the time in milliseconds, or the previous epoch plus one if that is more.
+    /// The journal's own epoch can't be used: it starts at 1 again if the journal is lost, and sites would refuse every token from then on.
+    /// So the epoch is the time in milliseconds, or the previous epoch plus one if that is more.
     pub(crate) fn next_epoch(&self, now: WallTime) -> (u64, Vec<Change>) {
         let previous = self.reserved.get(EPOCH_KEY).and_then(|epoch| epoch.parse().ok());
         let epoch = now.ms().max(previous.unwrap_or(0u64).saturating_add(1));

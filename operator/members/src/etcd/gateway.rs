@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::error::Error;
 use std::path::PathBuf;
 
-/// The limit for an answer, and for a PEM file.
+/// The size limit for a response, and for a PEM file.
 const BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Gateway {
@@ -20,7 +20,7 @@ pub(super) struct Gateway {
     client: Option<(Pems, Client)>,
 }
 
-/// The contents of the authority's, the certificate's and the key's file.
+/// The contents of the CA file, the certificate file and the key file.
 type Pems = [Option<Vec<u8>>; 3];
 
 #[derive(Deserialize)]
@@ -35,12 +35,13 @@ pub(super) struct Header {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Status {
     pub(super) header: Header,
-    /// Zero if it knows no leader.
+    /// The leader's id, or zero if this member knows no leader.
     #[serde(default, deserialize_with = "number")]
     pub(super) leader: u64,
     #[serde(default, deserialize_with = "number")]
     pub(super) raft_term: u64,
-    /// Versions before 3.4 lack this field, so they never get a request. They would add a learner as a voter.
+    /// etcd before 3.4 lacks this field, so its status fails to parse and the operator never asks it for a change. This is intended: if
+    /// asked to add a learner, such a version would add a voter.
     #[serde(deserialize_with = "number")]
     pub(super) raft_applied_index: u64,
     #[serde(default)]
@@ -110,13 +111,14 @@ impl Gateway {
         })
     }
 
-    /// Returns etcd's remark. An objection is no failure: etcd objects to changes for five seconds after a member has connected.
+    /// Sends a change, and returns etcd's message. A rejection by etcd is not an error here, because etcd rejects changes for five seconds
+    /// after a member has connected.
     pub(super) async fn write(&self, url: &str, method: &str, body: Value) -> Result<String, Failure> {
         let objection = self.call(Weight::High, url, method, body).await?.err();
         Ok(objection.unwrap_or_else(|| format!("etcd has accepted {method}")))
     }
 
-    /// The inner error is etcd's own.
+    /// Calls a method of the gateway. The outer error means that the call failed. The inner error is a rejection by etcd.
     async fn call(
         &self,
         weight: Weight,
@@ -173,7 +175,7 @@ fn client([ca, cert, key]: &Pems) -> Result<Client, Box<dyn Error>> {
     Ok(builder.build()?)
 }
 
-/// The innermost error. reqwest's own says only that a request failed.
+/// Returns the message of the innermost error. reqwest's outer error says only that a request failed.
 fn cause(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), cause)
 }

@@ -9,7 +9,7 @@ use crate::{Service, flags};
 const IS_NEW: &str = "no cluster answers, and no host has data";
 
 impl Planner<'_> {
-    /// Finds journal nodes that are members, but have not been told so.
+    /// Finishes an interrupted bootstrap, which has left journal nodes that are members but don't know it yet.
     pub(super) fn finish_bootstrap(&self) -> Option<Plan> {
         let answers = &self.world.report.answers;
         let is_member = |id| match &self.world.report.roster {
@@ -39,7 +39,8 @@ impl Planner<'_> {
         }))
     }
 
-    /// Every host counts, listed or not: an earlier file may have put members there.
+    /// Returns a reason to believe that a cluster may already exist. It checks all hosts, even those that the file does not list, since an
+    /// earlier file may have put members there.
     fn sign_of_a_cluster(&self) -> Option<String> {
         let world = self.world;
         if world.report.has_quorum() {
@@ -70,7 +71,8 @@ impl Planner<'_> {
         ))
     }
 
-    /// A journal node formats its directory when it starts, so only its answer shows that it is empty.
+    /// Whether the process may hold data of a cluster. A journal node formats its directory when it starts, so only its response shows that
+    /// it is empty.
     fn may_have_data(&self, process: &Process) -> bool {
         let answer = self
             .world
@@ -109,15 +111,16 @@ impl Planner<'_> {
             })
     }
 
-    /// Starting a node is harmless even if a cluster exists: an empty node only waits.
+    /// Starts or updates a listed node before the bootstrap. This is harmless even if a cluster exists, because an empty node only waits.
     fn prepare_node(&self, listed: &Listed) -> Option<Plan> {
         let host = listed.host.as_ref()?;
         let processes = || self.world.processes.iter();
-        // A node that has the address under a former name stands in, since discarding it needs the lease.
+        // If a node with a former name has this address, use that node for now, since discarding it needs the lease.
         if processes().any(|process| process.obstructs(listed) && !process.has_place_of(listed)) {
             return None;
         }
-        // A node formats its directory before it finds that it can't listen. Its identity survives a corrected address.
+        // A node formats its directory before it tries to listen, so a node with a bad address seems to have data. Correcting the address
+        // is safe: the node keeps its identity.
         let blames_address =
             |p: &Process| p.has_ended() && self.world.symptom(&p.address).contains(&p.address);
         match processes().find(|process| process.has_place_of(listed)) {
@@ -148,7 +151,7 @@ impl Planner<'_> {
                 if flags::is_sealed(&process.workload) {
                     return on_process(Verb::Discard, process, IS_NEW);
                 }
-                // Its agent could still start it, and the discard would then hit a running cluster.
+                // Seal it first. Otherwise its agent could still start it, and the discard would then destroy a running cluster.
                 on_host(
                     Verb::Seal,
                     &process.host,
@@ -165,7 +168,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Waits until a journal node that is not a member yet can become one.
+    /// Returns a plan to wait if a new journal node is not yet ready to become a member.
     pub(super) fn wait_for_node(&self, listed: &Listed) -> Option<Plan> {
         let is_starting = self
             .world

@@ -18,7 +18,8 @@ impl Planner<'_> {
         if self.wait_for_voters(roster, None).is_some() {
             return None;
         }
-        // No journal may need the node: each one is either complete, or does without it already.
+        // Consider only nodes that no journal needs: each journal must either have finished the last change, or be closed on this node
+        // already.
         let spare = roster.voters().filter(|node| {
             roster
                 .unfinished
@@ -36,7 +37,8 @@ impl Planner<'_> {
             .or_else(|| self.first_due(ailing.iter().filter_map(|one| self.update_or_remove(roster, one))))
     }
 
-    /// Operators that have seen the same restarts choose the same node, and its host restarts each incarnation only once.
+    /// Restarts the node that was restarted least recently. Operators that have seen the same restarts choose the same node, and its host
+    /// restarts each incarnation only once.
     fn restart_in_turn(&self, roster: &Roster, ailing: &[Ailing<'_>]) -> Option<Plan> {
         let hosted = ailing
             .iter()
@@ -47,7 +49,8 @@ impl Planner<'_> {
         if !outage.is_restart_due(self.file.hung_after) || (outage.restarted_at.is_some() && !may_repeat) {
             return None;
         }
-        // If no operator has acted in time, the failed journal may be the one with the lease.
+        // If no operator has restarted the node in time, the failed journal may be the one that stores the lease. So the step then needs no
+        // lease.
         Some(
             match outage.is_restart_due(self.file.hung_after.saturating_mul(2)) {
                 true => self.without_lease(restart(process, why)),
@@ -56,7 +59,8 @@ impl Planner<'_> {
         )
     }
 
-    /// What is left if a restart has not helped, or no host can restart the node.
+    /// Updates the node's settings, or removes the node if the file no longer lists it. This is the last resort when a restart has not
+    /// helped, or no host can restart the node.
     fn update_or_remove(&self, roster: &Roster, Ailing { node, outage, why }: &Ailing<'_>) -> Option<Plan> {
         if !outage.has_outlasted_restart(self.file.hung_after) && outage.with_quorum < self.file.replace_after
         {

@@ -12,7 +12,7 @@ impl Planner<'_> {
     pub(super) fn with_quorum(&self, roster: &Roster) -> Plan {
         self.refuse_too_few(roster, "", |_| true)
             .or_else(|| self.correct_settings())
-            // This precedes the wait for the last change, which a dead member may be holding up.
+            // This rule comes before the wait for the last change to finish, because a dead member may be blocking that change.
             .or_else(|| self.remove_useless(roster))
             .or_else(|| {
                 self.refuse_too_few(roster, " alive", |voter| self.world.health(voter) != Health::Down)
@@ -30,8 +30,8 @@ impl Planner<'_> {
             .unwrap_or(Plan::Settled)
     }
 
-    /// A file must keep half of the voters. Half, not a majority, so that two can become one, and a file may change while a fourth
-    /// voter is there.
+    /// Refuses a file that keeps fewer than half of the voters. The limit is half, not a majority, so that two voters can shrink to one,
+    /// and so that the file may change while there is temporarily a fourth voter.
     fn refuse_too_few(&self, roster: &Roster, state: &str, counts: impl Fn(&Member) -> bool) -> Option<Plan> {
         let (listed, dropped): (Vec<_>, Vec<_>) = roster
             .voters()
@@ -49,11 +49,13 @@ impl Planner<'_> {
         })
     }
 
-    /// Removes a member that adds nothing to the quorum. A dead voter goes before its successor comes: two of two need no more
-    /// than two of three, but two of four are too few if the successor fails.
+    /// Removes a member that contributes nothing to the quorum.
+    ///
+    /// A dead voter is removed before its successor is added. With one of three voters dead, the quorum needs both live voters, with or
+    /// without the removal. But if the successor became a fourth voter and then failed, two live voters of four would be too few.
     fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
         roster.members.iter().find_map(|member| {
-            // A voter that a restart may bring back should serve until its successor votes.
+            // If a restart may still bring the voter back, keep it until its successor is a voter.
             let outage = self.memory.down.get(&member.peer.address);
             let is_down = self.world.health(member) == Health::Down
                 && outage.is_none_or(|outage| outage.with_quorum >= self.file.hung_after);
@@ -119,7 +121,8 @@ impl Planner<'_> {
         if self.world.health(learner) != Health::Well {
             return None;
         }
-        // Only the host can confirm that the learner is sealed. A restart costs nothing before it votes.
+        // Only the host can confirm that the learner is sealed. Apply new settings now, because restarting a learner does not affect the
+        // quorum.
         let update = match listed.host {
             Some(_) => self.update(listed, self.world.process(listed)?),
             None => None,
@@ -144,14 +147,15 @@ impl Planner<'_> {
             .filter(|listed| !roster.members.iter().any(|member| listed.is(member)));
         let (free, obstructed): (Vec<_>, Vec<_>) =
             missing.partition(|listed| self.obstacle(roster, listed).is_none());
-        // The cluster shrinks to make room only when it can't grow, so it is never more than one voter short.
+        // Remove a member to make way for a new one only if no other member can be added. So the cluster is never more than one voter
+        // short.
         let next = if free.is_empty() { obstructed } else { free };
         next.into_iter()
             .map(|listed| self.add(roster, listed))
             .min_by_key(|plan| (matches!(plan, Plan::Wait(_)), self.is_postponed(plan)))
     }
 
-    /// The member that must go before `listed` can come.
+    /// Returns the member that must be removed before `listed` can be added.
     fn obstacle<'r>(&self, roster: &'r Roster, listed: &Listed) -> Option<&'r Member> {
         let leaving = || {
             roster
@@ -207,7 +211,7 @@ impl Planner<'_> {
         first.unwrap_or_else(|| change(Change::Add { name, address, id }, why))
     }
 
-    /// etcd grows only once the host of its first member confirms the seal.
+    /// Seals the first member of etcd. No second member is added until the first member's host confirms the seal.
     fn seal_founder(&self, roster: &Roster) -> Option<Plan> {
         let [founder] = &roster.members[..] else {
             return None;

@@ -35,14 +35,16 @@ impl Planner<'_> {
         Some(self.without_lease(plan))
     }
 
-    /// Without a roster, a member that hangs looks like one that this operator can't reach. Another node may know of a quorum.
-    /// Otherwise one restart tells the two apart: only a member that hung answers afterwards.
+    /// Whether the members may only be unreachable from this operator. Without a roster, a hung member looks the same as an unreachable
+    /// one. If some node reports a quorum, the operator assumes that it is cut off. Otherwise it restarts one member as a trial: a hung
+    /// member responds afterwards, and an unreachable one does not.
     fn may_be_cut_off(&self) -> bool {
         let report = &self.world.report;
         report.roster.is_none() && (report.has_quorum() || self.memory.trial.is_some())
     }
 
-    /// A process gets new settings out of turn if the old ones may be why it does not work.
+    /// Gives new settings to a process that does not work, since its old settings may be the cause. This does not wait for the normal
+    /// rollout.
     pub(super) fn correct_settings(&self) -> Option<Plan> {
         self.first_due(self.file.members.iter().filter_map(|listed| {
             let process = self
@@ -56,7 +58,7 @@ impl Planner<'_> {
 
     fn needs_more_than_a_restart(&self, process: &Process) -> bool {
         let outage = |process: &Process| self.memory.down.get(&process.address);
-        // If another member is down with the new settings, they may be the bad ones.
+        // If another member already has the new settings and is down, the new settings may be the cause.
         let is_down_with_new_settings = |listed: &Listed| {
             let other = self.world.process(listed).filter(|_| !process.is(listed));
             other.is_some_and(|other| outage(other).is_some() && self.update(listed, other).is_none())
@@ -100,7 +102,7 @@ impl Planner<'_> {
             .then(|| on_process(Verb::Discard, process, "it is not a member"))
     }
 
-    /// Whether the process is no member, and can't become one.
+    /// Whether the process is not a member, and can't become one.
     fn is_leftover(&self, roster: &Roster, process: &Process) -> bool {
         let is_candidate = self.world.service == Service::Journal
             && self.file.members.iter().any(|listed| process.is(listed))

@@ -12,9 +12,9 @@ pub(super) enum Fault {
     Corrupt,
     /// The copy of this named journal closes until the node restarts.
     FailCopy(char),
-    /// It never opens again.
+    /// The copy of this named journal closes and never opens again.
     BreakCopy(char),
-    /// The host loses its workloads too.
+    /// The host loses its data and its workloads.
     Reinstall,
     SilenceAgent,
     CutOff,

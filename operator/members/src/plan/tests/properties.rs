@@ -23,11 +23,11 @@ enum Event {
     Run(u32),
     /// The operator plans from its last look at the hosts.
     Plan,
-    /// It takes the planned step, and is interrupted after so many requests.
+    /// The operator takes the planned step, and is interrupted after this many requests.
     Perform(usize),
-    /// It dies, while its request to the service may be under way.
+    /// The operator dies. Its request to the service may still be in flight.
     Crash,
-    /// That request arrives, after any number of later steps.
+    /// The crashed operator's request arrives, after any number of later steps.
     Arrive,
 }
 

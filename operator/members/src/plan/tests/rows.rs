@@ -10,9 +10,9 @@ use std::time::Duration;
 const BOTH: &[Service] = &[Journal, Etcd];
 const SETTLED: &str = "Settled";
 
-/// What happens to the settled members `a1 b2 c3` before the steps are recorded.
+/// An event that happens before the steps are recorded. Each row starts with the settled members `a1 b2 c3`.
 enum Given {
-    /// The hosts are empty instead.
+    /// The row starts with empty hosts instead.
     Nothing,
     File(&'static str),
     Setting(&'static str),
@@ -20,7 +20,7 @@ enum Given {
     On(&'static [usize], Fault),
     /// The operator works for some seconds.
     Run(u32),
-    /// The next step ends after so many requests.
+    /// The next step is interrupted after this many requests.
     Interrupted(usize),
     /// The file gives no member a host.
     NoHosts,
@@ -32,9 +32,9 @@ enum Given {
     /// Another operator works for some seconds.
     OtherOperator(u32),
     Instances,
-    /// `replace-after` is longer than the row.
+    /// `replace-after` is so long that it never expires.
     Patient,
-    /// The steps are recorded for so many seconds, instead of 50.
+    /// The steps are recorded for this many seconds, instead of 50.
     Within(u32),
 }
 

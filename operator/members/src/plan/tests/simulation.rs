@@ -115,7 +115,7 @@ impl Simulation {
         (steps, last)
     }
 
-    /// One second passes: agents restart what has ended, and the leader replicates.
+    /// Advances by one second: agents restart the processes that have ended, and the leader replicates.
     pub(super) fn tick(&mut self) {
         (0..self.servers.len()).for_each(|index| self.start(index));
         if !self.has_quorum(&self.voters()) {

@@ -1,4 +1,4 @@
-//! What the operator sees of the simulation.
+//! Builds the operator's observations from the state of the simulation.
 
 use super::{HOSTS, Server, Simulation};
 use crate::plan::Planner;
@@ -9,7 +9,7 @@ use redoubt_workload::{Container, Status};
 use std::time::Duration;
 
 impl Simulation {
-    /// What the hosts say.
+    /// Returns the hosts' part of an observation.
     pub(crate) fn look(&self) -> World {
         let answers = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
         let process = |server: &Server| {
@@ -54,7 +54,7 @@ impl Simulation {
         }
     }
 
-    /// Adds what the service says now to a look at the hosts, and plans.
+    /// Adds the service's current report to `world`, an observation of the hosts, and returns the plan.
     pub(crate) fn plan(&mut self, mut world: World) -> Plan {
         let has_quorum = self.service == Service::Journal && self.has_quorum(&self.voters());
         let is_reached = |server: &&Server| self.answers(server) && !self.firewalled.contains(&server.host);

@@ -1,4 +1,4 @@
-//! Tells [`redoubt_vip`] which virtual IPs this host keeps: those of its flags, and those of its workloads.
+//! Configures [`redoubt_vip`] with this host's virtual IPs, which come from the agent's flags and from its workloads.
 
 mod flags;
 
@@ -21,7 +21,7 @@ pub(crate) struct Addresses {
     leaves_addresses: bool,
 }
 
-/// Tells the operator about the virtual IPs.
+/// Adds the state of the virtual IPs to the reports for the operator.
 pub(crate) struct AddressReporter {
     state: Metrics,
     leaves_addresses: bool,
@@ -37,7 +37,7 @@ impl AddressReporter {
 }
 
 impl Addresses {
-    /// Touches no address before [`Addresses::follow`]. `dir` must exist.
+    /// Starts the keeper, which touches no address until [`Addresses::follow`] runs. `dir` must exist.
     pub(crate) fn start(env: &Env, host: &str, dir: &Path, flags: &AddressFlags) -> io::Result<Addresses> {
         let settings = Settings {
             host: host.to_owned(),
@@ -83,21 +83,22 @@ impl Addresses {
         self.keeper.stop().await;
     }
 
-    /// Removes the addresses of the agent that ran in `dir`, except those that it left for maintenance. Does nothing if one runs there.
+    /// Removes the addresses of the agent that ran in `dir`, except those that it left for maintenance. Does nothing if an agent runs there
+    /// now.
     pub(crate) async fn release(env: &Env, dir: &Path) -> io::Result<()> {
         let _lock = match exclude_agent(env, dir).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 tracing::info!("an agent uses this directory, so its virtual IPs stay");
                 return Ok(());
             }
-            // A broken disk must not keep the addresses here.
+            // Go on without the lock: a broken disk must not keep the addresses on this host.
             locked => locked.ok(),
         };
         redoubt_vip::release(env, mark(dir)?).await
     }
 }
 
-/// The directory identifies an agent, so several agents can share a host.
+/// Returns the mark that identifies this agent's addresses. It is derived from the directory, so several agents can share a host.
 fn mark(dir: &Path) -> io::Result<Mark> {
     let explain = |error| io::Error::other(format!("--dir {}: {error}", dir.display()));
     let dir = dir.canonicalize().map_err(explain)?;

@@ -1,7 +1,7 @@
-//! Decides whether this host can run a description.
+//! Decides whether this host can run a workload as it is described.
 //!
-//! The checks catch mistakes that would break the agent's promises. They are no defence against an admin, who may load a module.
-//! A refusal never quotes the value of a setting, which may be secret.
+//! The checks catch mistakes that would break the agent's guarantees. They are no defence against an admin, who may load a module. A
+//! refusal never quotes the value of a setting, which may be secret.
 
 #[cfg(test)]
 mod tests;
@@ -66,7 +66,7 @@ fn check_ports(workload: &Workload, others: &[Workload]) -> Result<(), String> {
     Ok(())
 }
 
-/// The ports of an instance. A quorum's member names whole addresses instead.
+/// Returns the ports that an instance uses. Returns `None` for a quorum member, whose description has full addresses instead.
 fn ports(workload: &Workload) -> Option<Range<u32>> {
     let (first, count) = match &workload.kind {
         Kind::Cell(cell) => (cell.server.port, Cell::PORTS),

@@ -15,12 +15,12 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Status};
 
-/// A channel reconnects on a task of its own, which the executor's timeout does not end. This deadline does.
+/// The time limit for connecting. A channel reconnects in a separate task, which the executor's timeout does not cancel.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(30);
 
 type Connection = AgentClient<Channel>;
 
-/// Makes clients of agents.
+/// A factory for clients of agents.
 #[derive(Clone)]
 pub struct Agents {
     executor: Executor,
@@ -28,7 +28,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// With `tls`, an agent must show a certificate that names its host and has the role `writer`.
+    /// Creates the factory. With `tls`, each agent must show a certificate that names its host and has the role `writer`.
     ///
     /// # Errors
     /// When the certificates can't be read.
@@ -47,7 +47,8 @@ impl Agents {
         })
     }
 
-    /// The host `name`, whose agent listens at `address`. Does no I/O. An agent with another name refuses every request.
+    /// Returns a client for the host `name`, whose agent listens at `address`. Does no I/O. An agent with another name refuses every
+    /// request.
     pub fn site(&self, name: &str, address: &str) -> AgentSite {
         AgentSite {
             agents: self.clone(),

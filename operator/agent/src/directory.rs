@@ -23,12 +23,12 @@ use std::time::Duration;
 
 /// The version of the records, and of the layout that they refer to.
 const FORMAT: u64 = 1;
-/// Far more than any file that the agent writes.
+/// The size limit for reading a file. It is far larger than any file that the agent writes.
 const FILE_BYTES_MAX: usize = 16 << 20;
-/// A killed agent keeps its lock for a moment. The next one waits this long for it.
+/// How long a starting agent waits for the directory's lock. A killed agent still holds that lock for a moment.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 
-/// Clones share the lock, so it lasts until the last write has ended.
+/// The agent's locked directory. Clones share the lock, so it is held until the last write has ended.
 #[derive(Clone)]
 pub(crate) struct Directory {
     env: Env,
@@ -77,7 +77,8 @@ impl Directory {
         self.workload(name).join(format!("{role}.pid"))
     }
 
-    /// Reads all records. An unreadable one is an error: to skip it would forget a token, and report that a member has no data.
+    /// Reads all records. An unreadable record is an error: if the agent skipped it, it would forget a token and report that a member has
+    /// no data.
     pub(crate) fn load(&self) -> io::Result<Vec<(String, Record)>> {
         let dir = self.root.join("records");
         // The last agent may have died between a rename and its sync.
@@ -107,11 +108,12 @@ impl Directory {
         create_private(self.files(), &self.workload(name).join("data"))
     }
 
-    /// Whether a member has data. A directory that can't be read counts as data, because a quorum without any is bootstrapped.
+    /// Whether a member has data. An unreadable directory counts as data, because the operator bootstraps a quorum whose members have no
+    /// data.
     pub(crate) fn has_data(&self, name: &str, role: Role) -> bool {
         let (dir, suffix) = match role {
             Role::Node => ("data", ""),
-            // An etcd that has lost its data creates other files before it refuses to start.
+            // Only the WAL counts. An etcd that has lost its data still creates other files before it refuses to start.
             Role::Etcd => ("data/member/wal", ".wal"),
             Role::Replay | Role::Server | Role::Proxy => return false,
         };
@@ -185,7 +187,7 @@ fn read_record(path: &Path) -> io::Result<Record> {
 
 fn create_private(files: &dyn Files, dir: &Path) -> io::Result<()> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    // The second call makes it durable.
+    // `create_dir` makes the new directory durable.
     created
         .and_then(|()| files.create_dir(dir))
         .map_err(failed("create", dir))
@@ -208,7 +210,7 @@ pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Adds verb and object to an error.
+/// Returns a function that prefixes an error with the failed operation and its path.
 pub(crate) fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{verb} {}: {error}", path.display()))
 }

@@ -133,7 +133,7 @@ impl Flags {
     }
 }
 
-/// Redoubt's programs are beside the agent, or else on the PATH.
+/// Returns the path of a Redoubt program that is installed beside the agent. Otherwise returns the bare name, for a look-up on the PATH.
 fn own_program(name: &str) -> Result<String, String> {
     match std::env::current_exe().map(|agent| agent.with_file_name(name)) {
         Ok(beside) if beside.is_file() => absolute(&beside),
@@ -141,7 +141,7 @@ fn own_program(name: &str) -> Result<String, String> {
     }
 }
 
-/// A bare name is looked up on the PATH at each start.
+/// Makes a program's path absolute. A bare name stays as it is, and is looked up on the PATH at each start.
 fn program(path: &Path) -> Result<String, String> {
     match path.to_str() {
         Some(name) if !name.contains('/') => Ok(name.to_owned()),
@@ -149,7 +149,8 @@ fn program(path: &Path) -> Result<String, String> {
     }
 }
 
-/// Processes have other working directories than the agent, and paths become lines of their files.
+/// Makes `path` absolute, because the workloads' processes don't share the agent's working directory. Refuses control characters and
+/// invalid UTF-8, because the path is written into configuration and unit files.
 fn absolute(path: &Path) -> Result<String, String> {
     let whole = std::path::absolute(path).map_err(|error| format!("resolve {path:?}: {error}"))?;
     match PathBuf::from_iter(whole.components()).to_str() {

@@ -1,4 +1,5 @@
-//! What the agent has seen of a workload's processes. Decides what it reports, and when it restarts a process unasked.
+//! Tracks the state of a workload's processes. Decides which status the agent reports, and when it restarts a process without a request
+//! from the operator.
 
 use crate::record::{Goal, Record};
 use crate::render::{Host, Role, render};
@@ -7,19 +8,19 @@ use redoubt_workload::{Container, Deployed, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The first pause before a quorum's member restarts. It is short because the operator can't do much without its journal.
+/// The first pause before a quorum member restarts. It is short because the operator can't do much without its journal.
 const MEMBER_PAUSE: Duration = Duration::from_millis(500);
-/// The longest pause for a member.
+/// The longest pause before a quorum member restarts.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A member that ran this long gets the first pause again.
+/// After a member has run this long, its restart pause is reset to the shortest value.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// It is not stored, so a new agent starts at once all that it can't adopt.
+/// The state of one workload's processes. It is kept only in memory, so a new agent immediately starts every process that it can't adopt.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// A process that is missing here is due to start.
     processes: BTreeMap<Role, Condition>,
-    /// The last pause of a member that keeps ending.
+    /// The latest restart pause of a member. It doubles while the member keeps ending.
     backoff: Duration,
     pub(crate) has_data: bool,
     /// Why the supervisor's last step failed.
@@ -37,12 +38,13 @@ impl Health {
         self.processes.insert(role, Condition::Running { since: now });
     }
 
-    /// The agent has stopped the process, or is about to start it.
+    /// Clears the state of a process that the agent has stopped or is about to start.
     pub(crate) fn forget(&mut self, role: Role) {
         self.processes.remove(&role);
     }
 
-    /// The process ended unasked, or could not start. Unless it is a member, it is due after `pause`.
+    /// Records that a process ended unexpectedly or could not start. It is due to restart after `pause`, or after the backoff if it is a
+    /// quorum member.
     pub(crate) fn ended(&mut self, role: Role, why: String, now: BootTime, pause: Duration) {
         self.backoff = match self.processes.get(&role) {
             Some(Condition::Running { since }) if now.since(*since) >= STABLE_AFTER => MEMBER_PAUSE,
@@ -52,7 +54,7 @@ impl Health {
         self.processes.insert(role, Condition::Ended { why, restart_at });
     }
 
-    /// Makes all ended processes due.
+    /// Makes all ended processes due to start now.
     pub(crate) fn revive(&mut self) {
         self.processes
             .retain(|_, condition| matches!(condition, Condition::Running { .. }));
@@ -66,7 +68,7 @@ impl Health {
         }
     }
 
-    /// What the operator sees. `None` for a removed workload.
+    /// Returns the report for the operator, or `None` if the workload was removed.
     pub(crate) fn report(&self, host: &Host, record: &Record) -> Option<Deployed> {
         let workload = record.workload.clone()?;
         let wanted = render(host, &workload);

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// A log is rotated beyond this size. One older file is kept.
 const LOG_BYTES_MAX: u64 = 8 << 20;
-/// How much of a log is searched for the last line.
+/// How many bytes at the end of a log are searched for the last line.
 const TAIL_BYTES: u64 = 4096;
 /// Maximum length of the line in a report.
 const LINE_CHARS_MAX: usize = 400;
@@ -26,7 +26,7 @@ pub(crate) fn rotate(files: &dyn Files, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The line that most likely says why a process ended.
+/// Returns the log line that most likely explains why a process ended.
 pub(crate) fn last_line(files: &dyn Files, path: &Path) -> io::Result<Option<String>> {
     let bytes = tail(&*files.open(path, Mode::Read)?, TAIL_BYTES)?;
     let text = String::from_utf8_lossy(&bytes);

@@ -21,13 +21,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-/// Maximum connections of admins, and again of all other roles.
+/// The connection limit for admins. All other roles together have a separate limit of the same size.
 const CONNECTIONS_MAX: usize = 256;
 /// Maximum concurrent calls on one connection.
 const CALLS_MAX: u32 = 16;
 /// Maximum size of a request.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// A connection gets a ping after this much silence, and has as long again to answer.
+/// After this much silence the agent pings the peer. The peer then has the same time to answer.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The pause after a failure to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

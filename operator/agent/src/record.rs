@@ -1,7 +1,7 @@
-//! What the agent stores about a workload, and how actions and starts change that.
+//! The record that the agent stores for each workload, and how actions and process starts change it.
 //!
-//! A record states the goal, not the progress, so an agent that starts after a crash simply pursues it again. The record outlives its
-//! workload, because the token must.
+//! A record states the goal, not the progress, so after a crash the agent simply works towards that goal again. The record stays after its
+//! workload is removed, because the agent must remember the token.
 
 #[cfg(test)]
 mod tests;
@@ -19,9 +19,9 @@ pub(crate) struct Record {
     /// `None` once the workload is removed.
     pub(crate) workload: Option<Workload>,
     pub(crate) goal: Goal,
-    /// Empty before the first start.
+    /// The id of the container's latest start as a whole. It is empty before the first start.
     pub(crate) incarnation: String,
-    /// What the processes were started with. It is stored before they start.
+    /// The command lines and configuration that the processes were started with. They are stored before the processes start.
     pub(crate) started: Option<Rendering>,
 }
 
@@ -52,7 +52,7 @@ impl Record {
         self.roles().iter().any(|role| role.is_member())
     }
 
-    /// The record after an action on the host called `host`.
+    /// Returns the record that results from `action`. `host` is this host's name.
     pub(crate) fn after_action(&self, host: &str, token: Token, action: &Action) -> Result<Record, Failure> {
         self.check_token(token, action).map_err(Failure::Refused)?;
         let (_, name) = action.verb_and_workload();
@@ -78,7 +78,7 @@ impl Record {
                 next.goal = Goal::Restart
             }
             Action::Remove { .. } if self.workload.is_some() => next.goal = Goal::Remove,
-            // A revival needs no record: an agent that starts revives everything.
+            // `Revive` need not be stored, because a restarted agent starts all ended processes anyway.
             Action::Revive { .. } | Action::Restart { .. } | Action::Route { .. } | Action::Remove { .. } => {
             }
         }
@@ -89,7 +89,7 @@ impl Record {
         if token == Token::NONE {
             let is_node = |workload: &Workload| matches!(workload.kind, Kind::Node(_));
             let is_allowed = match action {
-                // An equal description repeats the creation, and changes nothing.
+                // Applying the same description again only repeats the creation, and changes nothing.
                 Action::Apply(new) => {
                     is_node(new) && (self.token <= Some(Token::NONE) || self.current() == Some(new))
                 }
@@ -119,8 +119,9 @@ impl Record {
         }
     }
 
-    /// Prepares the start of `roles` beside processes that still run. They get the current description, since the old one may be why they
-    /// ended. If the ports or the secret have changed, they keep the old one, or they could not work with the others.
+    /// Prepares the start of `roles` while the container's other processes still run. The restarted processes get the current description,
+    /// since the old description may be why they ended. If the ports or the secret have changed, they keep the old description. Otherwise
+    /// they could not work with the running processes.
     pub(crate) fn start_part(&mut self, wanted: Rendering, roles: &[Role]) {
         if let Some(started) = &mut self.started
             && (&started.address, &started.secret) == (&wanted.address, &wanted.secret)
@@ -133,7 +134,7 @@ impl Record {
         }
     }
 
-    /// The record once the processes and the data are gone.
+    /// Returns the record that remains once the processes and the data are gone. It holds only the token.
     pub(crate) fn after_removal(&self) -> Record {
         Record {
             token: self.token,

@@ -14,14 +14,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 /// The server's configuration file, in the workload's directory.
 pub(crate) const SERVER_CONFIG: &str = "server.conf";
 
-/// What a rendering depends on besides the description. All paths are absolute.
+/// The host's settings that a rendering depends on. All paths are absolute.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) ip: IpAddr,
     pub(crate) dir: String,
     pub(crate) secrets_dir: String,
-    /// A path or a name on the PATH, for every role.
+    /// The program for each role: a path, or a name on the PATH.
     pub(crate) programs: BTreeMap<Role, String>,
     /// The agent's own TLS flags. Empty without TLS.
     pub(crate) tls: Settings,
@@ -207,7 +207,7 @@ impl Renderer<'_> {
 
     fn server(&mut self, server: &Server, own: &[String]) {
         let host = self.host;
-        // The last line wins, so the description can change only the defaults.
+        // In redis.conf the last line wins, so the description can override `defaults`, but not `own` or `fixed`.
         let defaults = ["repl-diskless-sync-delay 0".to_owned()];
         let fixed = [
             "protected-mode no".to_owned(),
@@ -237,7 +237,7 @@ impl Renderer<'_> {
             .map(|(key, value)| (key.as_str(), value.as_str()));
         let mut command = vec![self.host.programs[&role].clone()];
         command.extend(own.iter().copied().chain(further).filter_map(|flag| match flag {
-            // Of the flags that a description can use, only this one takes no value.
+            // This is the only flag without a value that a description can use.
             ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
             ("proxy-protocol", "false") => None,
             (key, value) => Some(format!("--{key}={value}")),
@@ -251,7 +251,8 @@ impl Renderer<'_> {
         );
     }
 
-    /// The address for ports that the network must not reach. Agents that share a machine each have their own.
+    /// Returns the address for ports that must not be reachable from the network. Agents that share a machine each use their own loopback
+    /// address.
     fn loopback(&self) -> IpAddr {
         match self.host.ip {
             IpAddr::V4(ip) if ip.is_loopback() => ip.into(),
@@ -259,7 +260,8 @@ impl Renderer<'_> {
         }
     }
 
-    /// The address of the clients' port. Virtual IPs come and go, so they need the wildcard.
+    /// Returns the IP address on which the container listens for clients. With virtual IPs it is the wildcard, because they are added and
+    /// removed at run time.
     fn client_ip(&self, server: &Server) -> IpAddr {
         if server.addresses.is_empty() {
             self.host.ip

@@ -1,6 +1,6 @@
-//! Starts and stops single processes, directly or as systemd units. It does not decide when.
+//! Starts and stops single processes, directly or as systemd units. The supervisor decides when.
 //!
-//! Both ways leave a pid file, so an agent also adopts the processes that were started the other way.
+//! Both methods write a pid file, so an agent also adopts processes that were started by the other method.
 
 pub(crate) mod launcher;
 mod process;
@@ -50,7 +50,7 @@ impl Runner {
         invocation: Invocation,
         secret: Option<String>,
     ) -> io::Result<Option<Process>> {
-        // A process is left over if somebody has deleted its workload's record.
+        // An old process may still run if somebody has deleted its workload's record. Stop it first.
         let pid_file = self.directory.pid_file(name, role);
         if let Some(leftover) = self.directory.run(move |_| Process::adopt(&pid_file)).await? {
             self.stop(name, role, Some(&leftover)).await?;
@@ -103,7 +103,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Cleans up after a process that ended unasked, and says why it did.
+    /// Cleans up after a process that ended unexpectedly, and returns a message that explains why it ended.
     pub(crate) async fn explain_end(&self, name: &str, role: Role, process: Option<Process>) -> String {
         let mut status = process.and_then(|process| process.reap());
         if let Some(systemd) = &self.systemd {
@@ -125,7 +125,7 @@ impl Runner {
         }
     }
 
-    /// Removes what stopped processes have left outside the agent's directory.
+    /// Removes the systemd units of stopped processes, which are outside the agent's directory.
     pub(crate) async fn remove(&self, name: &str, roles: &[Role]) -> io::Result<()> {
         match &self.systemd {
             Some(systemd) => systemd.remove(&self.directory, name, roles).await,

@@ -6,7 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Reports four times in each `WatchdogSec` until the task is dropped. Returns `None` if the unit has no watchdog.
+/// Starts a task that notifies the watchdog four times per `WatchdogSec` until it is dropped. Returns `None` if the unit has no watchdog.
 pub(crate) fn start(env: &Env) -> io::Result<Option<Task<()>>> {
     let (Ok(socket), Ok(period)) = (std::env::var("NOTIFY_SOCKET"), std::env::var("WATCHDOG_USEC")) else {
         return Ok(None);

@@ -1,6 +1,6 @@
-//! All workloads of the host.
+//! Manages all workloads of the host.
 //!
-//! Each has its own record, write lock and supervisor, so one that is stuck delays no other. `observe` reads only memory.
+//! Each workload has its own record, write lock and supervisor, so a stuck workload does not delay the others. `observe` reads only memory.
 
 mod entry;
 mod supervisor;
@@ -27,7 +27,7 @@ pub(crate) struct Workloads {
     entries: Mutex<BTreeMap<String, Supervised>>,
 }
 
-/// What all workloads use.
+/// The state that all workloads share.
 struct Shared {
     env: Env,
     host: Host,
@@ -90,7 +90,7 @@ impl Workloads {
             .collect()
     }
 
-    /// Returns once the action is durable and visible to `observe`.
+    /// Checks and stores an action. Returns once the action is durable and visible to `observe`.
     pub(crate) async fn perform(&self, token: Token, action: &Action) -> Result<(), Failure> {
         let (host, (_, name)) = (&self.shared.host, action.verb_and_workload());
         let checked = match action {
@@ -101,7 +101,7 @@ impl Workloads {
         let entry = self.entry(name);
         let update = entry.update().await;
         let next = update.record.after_action(&host.name, token, action)?;
-        // A new description may cure a process that keeps ending.
+        // A new description may fix a process that keeps ending, so it also restarts ended processes at once.
         let revives = matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
         update
             .commit(next)

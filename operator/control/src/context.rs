@@ -1,4 +1,4 @@
-//! What all parts of one operator process share.
+//! The state that all parts of one operator process share.
 
 use crate::declaration::{self, Access, Declaration};
 use crate::metrics::Metrics;
@@ -60,7 +60,7 @@ impl Context {
         Arc::clone(&self.declaration.borrow())
     }
 
-    /// Replaces the declaration, and with it the fleet's sites.
+    /// Replaces the declaration, and updates the fleet's sites to match.
     pub(crate) fn declare(&self, new: Declaration) {
         let old = self.declaration();
         for name in old.sites.keys().filter(|name| !new.sites.contains_key(*name)) {
@@ -97,12 +97,13 @@ impl Context {
             .collect()
     }
 
-    /// The journal nodes.
+    /// Returns the addresses of the journal nodes.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.borrow().clone()
     }
 
-    /// Sorts them, so that operators whose lists differ only in order don't restart each other's cells.
+    /// Sets the addresses of the journal nodes. It sorts them, so that operators whose lists differ only in order don't restart each
+    /// other's cells.
     pub(crate) fn set_endpoints(&self, mut endpoints: Vec<String>) {
         endpoints.retain(|endpoint| !endpoint.is_empty());
         endpoints.sort();
@@ -135,7 +136,7 @@ impl Context {
         ))
     }
 
-    /// Works on a file off the runtime thread.
+    /// Runs the file operation `work` on a separate thread.
     pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         path: PathBuf,

@@ -1,4 +1,4 @@
-//! What the user asks for: clusters, rules and instances.
+//! The declaration: the clusters, rules and instances that the user asks for.
 
 mod capacity;
 mod parse;
@@ -44,7 +44,7 @@ pub(crate) struct Patience {
 pub(crate) struct DeclaredSite {
     pub(crate) cluster: String,
     pub(crate) access: Access,
-    /// Its containers are to move to other hosts.
+    /// Whether the host's containers must move to other hosts.
     pub(crate) drained: bool,
 }
 
@@ -64,17 +64,17 @@ pub(crate) struct Instance {
     /// The number of containers in each cluster.
     pub(crate) containers: BTreeMap<String, u32>,
     pub(crate) journal: bool,
-    /// Without endpoints.
+    /// The server's settings. Their list of endpoints is empty.
     pub(crate) server: Server,
     pub(crate) proxy: Settings,
     pub(crate) replay: Settings,
-    /// Never stored: only the file can ask for a deletion.
+    /// Whether the instance is to be deleted. It is never stored, so only the declaration file can ask for a deletion.
     #[serde(skip)]
     pub(crate) delete: bool,
 }
 
 impl Instance {
-    /// The request for one site.
+    /// Returns the workload that one site is asked to run.
     pub(crate) fn workload(&self, containers: u32, endpoints: &[String]) -> Workload {
         let mut server = Server {
             endpoints: endpoints.to_vec(),
@@ -87,7 +87,8 @@ impl Instance {
                 replay: self.replay.clone(),
             })
         } else {
-            // Replicas vouch for a master that the operator can't reach, so they must hear from an idle one too.
+            // If the operator can't reach a master, it asks the replicas whether they still hear it. So an idle master must ping them
+            // often.
             server.config.push("repl-ping-replica-period 1".to_owned());
             server.config.push(format!("{MARK_SETTING} {}", self.mark()));
             Kind::Plain(server)
@@ -99,12 +100,12 @@ impl Instance {
         }
     }
 
-    /// What tells its plain servers from any other server that has their address.
+    /// Returns the mark that distinguishes this instance's plain servers from any other server at their address.
     pub(crate) fn mark(&self) -> String {
         format!("redoubt-{}", self.name)
     }
 
-    /// The key that differs from `earlier` and can't change while the instance runs.
+    /// Returns the name of a key that differs from `earlier` although it must not change while the instance runs.
     pub(crate) fn fixed_key_changed(&self, earlier: &Instance) -> Option<&'static str> {
         let keys = [
             ("journal", self.journal != earlier.journal),
@@ -122,7 +123,8 @@ pub(crate) fn read(path: &Path) -> Result<Declaration, String> {
     parse_file(path, &read_bytes(path))
 }
 
-/// Sends the declaration whenever the file has changed and then read the same twice, so that it is not caught half written.
+/// Watches the file, and sends the declaration after each change. It waits until two reads in a row are equal, so that it does not parse a
+/// half-written file.
 pub(crate) fn watch(env: &Env, path: PathBuf) -> io::Result<mpsc::Receiver<Result<Declaration, String>>> {
     let (sender, changes) = mpsc::channel(1);
     let clock = env.clone();

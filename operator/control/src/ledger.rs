@@ -25,7 +25,7 @@ const EVENTS_MAX: usize = 1000;
 
 type Changes = Vec<(String, Option<String>)>;
 
-/// What a task is, for people.
+/// The human-readable description of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Heading {
     /// The task's number.
@@ -40,7 +40,7 @@ pub(crate) struct Heading {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct OpenTask {
     pub(crate) heading: Heading,
-    /// `None` for a quorum's step, which is planned anew after an interruption.
+    /// The work to do. It is `None` for a quorum's step, which is planned again after an interruption.
     pub(crate) work: Option<Task>,
 }
 
@@ -74,7 +74,7 @@ impl Verdict {
     }
 }
 
-/// The acting operator's access to the store. After any error it must stop acting.
+/// The acting operator's access to the store. After any error from it, the operator must stop acting.
 pub(crate) struct Ledger {
     context: Arc<Context>,
     pub(crate) lease: Lease,
@@ -132,7 +132,7 @@ impl Ledger {
         }
     }
 
-    /// Records a task together with `changes`.
+    /// Commits a new task and `changes` in one transaction.
     pub(crate) async fn begin(&self, open: &OpenTask, mut changes: Changes) -> Result<(), String> {
         let Heading {
             task,
@@ -147,7 +147,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Turns a task into its event, together with `changes`.
+    /// Replaces a task by its event, and commits `changes` in the same transaction.
     pub(crate) async fn finish(
         &self,
         heading: Heading,

@@ -1,4 +1,4 @@
-//! Tells monitoring and the log how far things are from their declaration.
+//! Reports, in metrics and in the log, whether each instance and quorum matches its declaration.
 
 use crate::context::Context;
 use crate::ledger::Verdict;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Shorter waits are part of every change.
+/// How long a wait must last before it is logged. Shorter waits are a normal part of every change.
 const LOG_AFTER: Duration = Duration::from_secs(3);
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
@@ -50,7 +50,7 @@ impl Metrics {
     }
 }
 
-/// The gauge of one instance or quorum. It disappears with this value.
+/// Reports the state of one instance or quorum in a gauge and in the log. Dropping it removes the gauge.
 pub(crate) struct Standing {
     metrics: Metrics,
     subject: String,
@@ -74,7 +74,7 @@ impl Drop for Standing {
     }
 }
 
-/// Logs a wait that lasts: soon after its reasons change, and otherwise once a minute.
+/// Logs why the operator keeps waiting: soon after the reasons change, and otherwise once a minute.
 #[derive(Default)]
 pub(crate) struct WaitLog {
     since: Option<BootTime>,

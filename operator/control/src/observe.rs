@@ -1,4 +1,4 @@
-//! What the operator sees of one instance. These types are the planner's only view of the world.
+//! The observed state of one instance. The planner knows the outside world only through these types.
 
 mod journal;
 mod observer;
@@ -16,12 +16,12 @@ use std::time::Duration;
 pub(crate) struct Observed {
     /// Every declared site.
     pub(crate) sites: BTreeMap<String, SeenSite>,
-    /// The containers, including the last known ones of silent sites.
+    /// The instance's containers. For a site that does not answer, these are the last known containers.
     pub(crate) containers: Vec<Seen>,
     pub(crate) journal: Journal,
     /// The journal nodes.
     pub(crate) endpoints: Vec<String>,
-    /// The virtual IPs that sites hold for other instances, each with that instance.
+    /// The virtual IPs that sites hold for other instances, each with the name of its instance.
     pub(crate) taken: BTreeMap<IpAddr, String>,
     /// How long this operator has watched the instance.
     pub(crate) watched: Duration,
@@ -30,16 +30,16 @@ pub(crate) struct Observed {
 #[derive(Clone, Debug)]
 pub(crate) struct SeenSite {
     pub(crate) state: SiteState,
-    /// How long it has been silent, or has answered.
+    /// How long the site has been continuously silent, or has continuously answered.
     pub(crate) lasted: Duration,
-    /// How many other instances it runs.
+    /// How many other instances the site runs.
     pub(crate) load: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SiteState {
     Silent(String),
-    /// It has nothing of this instance.
+    /// The site has no workload of this instance.
     Empty,
     Has(Box<Deployed>),
 }
@@ -53,7 +53,7 @@ pub(crate) enum Journal {
     Found {
         /// The cell that serves with a valid lease.
         writer: Option<String>,
-        /// The cell that gave its lease back before `writer` took over.
+        /// The cell that released its lease before `writer` took over.
         released_by: Option<String>,
         end: JournalEnd,
         /// The cells whose proxy has just reported to this journal.
@@ -69,22 +69,22 @@ pub(crate) struct Seen {
     /// Whether `container` is the site's current report.
     pub(crate) is_reported: bool,
     pub(crate) role: Role,
-    /// How long role, status, incarnation and the presence of an address problem have been the same.
+    /// How long the role, the status, the incarnation and the presence of an address problem have all stayed unchanged.
     pub(crate) lasted: Duration,
-    /// What a plain server says.
+    /// The state that a plain server reported.
     pub(crate) probe: Option<Probe>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Master,
-    /// It follows the master, and could take over.
+    /// The container follows the master, and could take over.
     Replica {
         offset: u64,
     },
-    /// It can't take over, and nothing shows that it hangs.
+    /// The container can't take over, but there is no evidence that it hangs.
     Unready(String),
-    /// It gives no sign of life.
+    /// The container does not respond.
     Silent(String),
 }
 
@@ -98,14 +98,14 @@ pub(crate) struct Probe {
     pub(crate) hears_master: bool,
     pub(crate) offset: u64,
     pub(crate) keys: u64,
-    /// While it loads a dataset, its offset and keys mean nothing.
+    /// Whether it is loading a dataset. If so, `offset` and `keys` are meaningless.
     pub(crate) is_loading: bool,
-    /// Whether it is rewriting its append-only file. After a full sync, its disk has the earlier dataset until then.
+    /// Whether it is rewriting its append-only file. After a full sync, its disk holds the previous dataset until the rewrite ends.
     pub(crate) is_saving: bool,
 }
 
 impl Probe {
-    /// Its role, given the address of the instance's master.
+    /// Returns the server's role, given the address of the instance's master.
     pub(crate) fn role(&self, master: Option<&str>) -> Role {
         match self.follows.as_deref() {
             None => Role::Master,
@@ -129,7 +129,7 @@ impl Observed {
         (seen.role == Role::Master && seen.run_id() == master.run_id.as_ref()).then_some(seen)
     }
 
-    /// Whether this container is a master, and no other is seen to be.
+    /// Whether the container `name` is the only observed master.
     pub(crate) fn serves_alone(&self, name: &str) -> bool {
         let masters = self.containers.iter().filter(|seen| seen.role == Role::Master);
         masters.map(Seen::name).eq([name])
@@ -158,7 +158,7 @@ impl Seen {
         self.probe.as_ref().map(|probe| &probe.run_id)
     }
 
-    /// What a plain server says, once it has loaded its data.
+    /// Returns a plain server's reported state, unless it is still loading its data.
     pub(crate) fn loaded(&self) -> Option<&Probe> {
         self.probe.as_ref().filter(|probe| !probe.is_loading)
     }

@@ -1,4 +1,4 @@
-//! Carries out one task: chooses who executes it, and sends it there.
+//! Carries out one task, by sending it to a site, the journal or a server.
 
 mod cells;
 mod plain;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// How long the export of a last base may take.
 const EXPORT_MAX: Duration = Duration::from_secs(3600);
 
-/// What a task needs.
+/// The context that a task needs to run.
 pub(crate) struct Job {
     pub(crate) context: Arc<Context>,
     pub(crate) ledger: Arc<Ledger>,
@@ -26,7 +26,7 @@ pub(crate) struct Job {
 }
 
 pub(crate) struct Outcome {
-    /// For the event.
+    /// The outcome's text in the task's event.
     pub(crate) text: String,
     pub(crate) effect: Effect,
 }
@@ -100,7 +100,8 @@ impl Job {
         }
     }
 
-    /// Only a site that has heard from a later operator refuses a deposed one. So the operator checks itself before each command.
+    /// Fails if this operator's lease has expired. It runs before each command, because a site refuses a replaced operator only after it
+    /// has heard from the new operator.
     fn check_lease(&self) -> Result<(), Failure> {
         match self.ledger.lease.is_valid() {
             true => Ok(()),
@@ -108,7 +109,7 @@ impl Job {
         }
     }
 
-    /// The path of a last base, in a directory that exists.
+    /// Returns the path for a last base, and creates its directory.
     async fn base_path(&self, suffix: &str) -> Result<PathBuf, Failure> {
         let (dir, file) = (
             self.context.flags.bases_dir.clone(),

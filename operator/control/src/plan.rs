@@ -26,9 +26,9 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// Each with its reason.
+    /// The tasks, each with its reason.
     pub(crate) tasks: Vec<(Task, String)>,
-    /// How the instance differs from its declaration, where no task can help yet.
+    /// The differences between the instance and its declaration that no task can fix yet.
     pub(crate) waits: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ impl Plan {
     }
 }
 
-/// All that a plan is made from.
+/// All inputs of a plan.
 struct Situation<'a> {
     declaration: &'a Declaration,
     patience: Patience,
@@ -64,7 +64,7 @@ struct Situation<'a> {
     master: Option<&'a Seen>,
 }
 
-/// `record` must have learnt of `declaration` and `observed`.
+/// Returns the plan for one instance. The caller must first pass `declaration` and `observed` to the record's `learn`.
 pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observed) -> Plan {
     let situation = Situation {
         declaration,
@@ -92,7 +92,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
         Some(None) => {}
     }
     match &observed.journal {
-        // The journal was deleted, and the answer was lost.
+        // The journal was deleted, but the response was lost.
         Journal::Missing if record.base.is_some() && record.sites.is_empty() => {
             plan.add(
                 Task::Delete {
@@ -103,7 +103,7 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
             return plan;
         }
         Journal::Missing if record.holds_data => {
-            // Not even a restart: the servers' memory may hold the last copy.
+            // Plan nothing, not even a restart: the servers' memory may hold the last copy.
             plan.wait(JOURNAL_GONE);
             return plan;
         }
@@ -132,7 +132,7 @@ impl Situation<'_> {
             .is_some_and(|site| site.cluster == self.record.instance.home)
     }
 
-    /// Whether the container is to stay.
+    /// Whether the placement keeps this container.
     fn is_wanted(&self, seen: &Seen) -> bool {
         let count = self.wanted.get(seen.site.as_str()).copied().unwrap_or(0);
         let of_site = self

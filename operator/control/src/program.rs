@@ -105,7 +105,7 @@ pub fn main() -> ExitCode {
     {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // A closed pipe leaves nobody to tell.
+            // If stderr is a closed pipe, the error can't be reported anywhere.
             let _ = writeln!(
                 std::io::stderr(),
                 "error: {}",
@@ -131,7 +131,7 @@ async fn run(mut flags: Flags, source: Source) -> Result<(), Box<dyn Error>> {
         Report::Plan => report::plan(&context).await?,
         Report::Events => report::events(&context).await?,
     };
-    // The reader may have seen enough: `events | head`.
+    // Ignore errors: the reader may close the pipe early, as in `events | head`.
     let _ = std::io::stdout().write_all(text.as_bytes());
     Ok(())
 }

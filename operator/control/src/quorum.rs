@@ -25,7 +25,7 @@ pub(crate) async fn run(context: Arc<Context>, acting: Acting, service: Service,
     let mut standing = context.metrics.standing(subject);
     let mut pause = TICK;
     loop {
-        // Taken before the plan is made, so that no other operator can have acted between the plan and its step.
+        // Read the ledger before planning, so that no other operator can have acted between the plan and its step.
         let ledger = acting.borrow().clone();
         let plan = observe(&context, service, &mut quorum).await;
         standing.update(
@@ -49,7 +49,7 @@ pub(crate) async fn run(context: Arc<Context>, acting: Acting, service: Service,
     }
 }
 
-/// Plans, and learns the journal's endpoints on the way.
+/// Returns the quorum's plan. For the journal, also updates the context's endpoints.
 pub(crate) async fn observe(context: &Context, service: Service, quorum: &mut Quorum) -> Plan {
     let plan = quorum.plan().await;
     if service == Service::Journal {
@@ -95,7 +95,7 @@ async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) ->
     result.map(drop).map_err(|failure| failure.to_string())
 }
 
-/// There may be no journal to record an event in, so the log has to do.
+/// Takes a step that needs no lease. It is only logged, because there may be no journal in which to record an event.
 async fn act_without_lease(subject: &str, quorum: &mut Quorum, step: &Step, why: &str) -> Result<(), String> {
     tracing::info!("{subject}: {step} ({why})");
     let result = quorum.perform(step, Token::NONE).await;

@@ -38,7 +38,7 @@ struct Running {
     outcome: redoubt_env::Task<Result<Outcome, Failure>>,
 }
 
-/// Looks after an instance until it is deleted. An error means that the store can't be used.
+/// Reconciles an instance until it is deleted. An error means that the store can't be used.
 pub(crate) async fn run(context: Arc<Context>, ledger: Arc<Ledger>, record: Record) -> Result<(), String> {
     let mut reconciler = Reconciler {
         name: record.instance.name.clone(),
@@ -67,7 +67,7 @@ pub(crate) async fn run(context: Arc<Context>, ledger: Arc<Ledger>, record: Reco
 }
 
 impl Reconciler {
-    /// Takes up the tasks that an earlier operator left open. One that could do harm goes on only if it is still the right thing.
+    /// Resumes the tasks that an earlier operator left open. A task that could do harm is cancelled unless the current plan still lists it.
     async fn resume(&mut self) -> Result<(), String> {
         let open = self.ledger.open_tasks(&self.name)?;
         if open.is_empty() {
@@ -115,7 +115,7 @@ impl Reconciler {
         if plan.is_settled() {
             self.backoff = Backoff::default();
         }
-        // Offsets compare only if all were read after the master had stopped. So look again before choosing.
+        // Offsets are comparable only if all were read after the master had stopped. So observe again before choosing a successor.
         let sees_failure = !self.record.instance.journal
             && plan
                 .tasks
@@ -162,7 +162,7 @@ impl Reconciler {
         });
     }
 
-    /// Records the tasks that have ended. Breaks once the instance is deleted.
+    /// Records the tasks that have ended. Returns `Break` once the instance is deleted.
     async fn reap(&mut self) -> Result<ControlFlow<()>, String> {
         while let Some(at) = self
             .running

@@ -1,4 +1,4 @@
-//! What the operator must remember of an instance, because it can't observe it after a failure. This module is pure.
+//! The facts about an instance that the operator stores, because it can't observe them after a failure. This module is pure.
 
 use crate::declaration::{Declaration, Instance};
 use crate::observe::{Journal, Observed, Role, Seen};
@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The instance as it was last declared. One that vanishes from the file is still looked after.
+    /// The instance as it was last declared. The operator still manages an instance that vanishes from the file.
     pub(crate) instance: Instance,
-    /// The sites that have containers, or may have.
+    /// The sites that have, or may have, containers of the instance.
     pub(crate) sites: BTreeSet<String>,
-    /// The sites where a request to remove containers may still arrive. A later deployment voids it, by its token.
+    /// The sites where a request to remove containers may still arrive. After a later deployment, the site refuses that request because its
+    /// token is older.
     pub(crate) condemned: BTreeSet<String>,
     /// The sites whose plain servers turned up with data after the master was chosen. They may have the real dataset.
     pub(crate) strangers: BTreeSet<String>,
@@ -21,9 +22,10 @@ pub(crate) struct Record {
     /// The cluster id of the journal that the cells belong to. After a recovery it stays the old id until every cell has joined the new one.
     #[serde(default)]
     pub(crate) cluster: Option<String>,
-    /// The master. For cells it trails the journal's writer; for plain servers it is the authority.
+    /// The master. For cells, this field follows the journal's writer with a delay. For plain servers, it defines which server is the
+    /// master.
     pub(crate) master: Option<Target>,
-    /// The plain replicas that were in sync when the master was last well, each with its run ID.
+    /// The plain replicas that were in sync when the master was last healthy, each with its run ID.
     pub(crate) in_sync: BTreeMap<String, String>,
     /// The plain servers that may have been made read-only for a last base.
     pub(crate) frozen: BTreeSet<String>,
@@ -35,7 +37,7 @@ pub(crate) struct Record {
 pub(crate) struct LastBase {
     /// The file, and the operator that has it.
     pub(crate) place: String,
-    /// What it covers. `None` for plain servers.
+    /// The journal position that the base covers. `None` for plain servers.
     pub(crate) end: Option<JournalEnd>,
 }
 
@@ -62,7 +64,7 @@ impl Record {
         }
     }
 
-    /// Takes in the declaration and an observation.
+    /// Updates the record from the declaration and an observation.
     pub(crate) fn learn(&mut self, declaration: &Declaration, observed: &Observed) {
         let declared = declaration.instances.get(&self.instance.name);
         if let Some(declared) = declared.filter(|new| new.fixed_key_changed(&self.instance).is_none()) {
@@ -79,7 +81,7 @@ impl Record {
         } = &observed.journal
         {
             self.holds_data = true;
-            // A record of an earlier release has no id. Its cells belong to this journal if any of them reports to it.
+            // A record that an earlier release wrote has no cluster id. Its cells belong to this journal if any of them reports to it.
             if (self.cluster.is_none() && !reporting.is_empty()) || self.have_all_joined(observed, reporting)
             {
                 self.cluster = Some(end.cluster.clone());
@@ -101,7 +103,8 @@ impl Record {
                     (Role::Replica { .. }, Some(probe)) => {
                         self.in_sync.insert(seen.name().to_owned(), probe.run_id.clone());
                     }
-                    // A dying master's replicas may be seen to lose their link before the master is seen to be dead.
+                    // Wait before removing a replica: when a master dies, the operator may see the replicas lose their link before it sees
+                    // that the master is dead.
                     _ if seen.lasted > declaration.patience.down.max(redoubt_workload::ANSWER_LIFE) => {
                         self.in_sync.remove(seen.name());
                     }
@@ -127,7 +130,7 @@ impl Record {
 
     fn learn_sites(&mut self, observed: &Observed) {
         for (name, site) in &observed.sites {
-            // Containers that no task of this record made may hold anything.
+            // Containers that this record's tasks did not create may hold any data.
             if site.deployed().is_some_and(|deployed| !deployed.removing) && self.sites.insert(name.clone()) {
                 self.holds_data = true;
                 if !self.instance.journal && self.master.is_some() {
@@ -148,7 +151,7 @@ impl Record {
         self.condemned.retain(|site| self.sites.contains(site));
     }
 
-    /// Notes what a task may do, before it does anything.
+    /// Records the possible effects of a task before it runs.
     pub(crate) fn begin(&mut self, task: &Task) {
         match task {
             Task::Deploy { site, .. } => drop(self.sites.insert(site.clone())),
@@ -159,7 +162,7 @@ impl Record {
         }
     }
 
-    /// Notes what a task has done.
+    /// Records the effect of a finished task.
     pub(crate) fn finish(&mut self, effect: Effect) {
         match effect {
             Effect::Promoted(master) => {
@@ -174,7 +177,7 @@ impl Record {
         }
     }
 
-    /// Whether the instance is to go. Plain servers are removed once their base is kept, and that can't be called off.
+    /// Whether the instance is being deleted. Once the last base of plain servers is stored, their deletion can't be cancelled.
     pub(crate) fn is_deleting(&self) -> bool {
         self.instance.delete || (!self.instance.journal && self.base.is_some())
     }

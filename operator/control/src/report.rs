@@ -212,7 +212,7 @@ pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
     events.iter().map(|event| text(event).map(line)).collect()
 }
 
-/// One line of output. Agents and servers have chosen parts of `text`.
+/// Returns `text` as one line of output. It escapes control characters, because parts of `text` come from agents and servers.
 fn line(text: String) -> String {
     printable(&text) + "\n"
 }

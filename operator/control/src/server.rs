@@ -1,4 +1,4 @@
-//! Talks to plain servers. A server that answers with an error has refused; every other failure is transient.
+//! The client for plain servers. An error reply counts as a refusal, and every other failure is transient.
 
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
@@ -19,9 +19,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const CHUNK_BYTES: usize = 1 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
-/// A master sends a newline each second while it prepares its dataset.
+/// The longest silence during the transfer of a dataset. A master sends a newline each second while it prepares its dataset.
 const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// A master pings each second, and a replica counts in whole seconds.
+/// A replica counts as hearing its master if the last contact is at most this old. A master pings each second, and a replica counts in
+/// whole seconds.
 const HEARD_SECONDS_MAX: u64 = 2;
 
 /// The servers of one instance.
@@ -66,7 +67,7 @@ impl Servers {
                 ])
                 .await?;
         }
-        // Making somebody else's server a replica would erase its data.
+        // Check that the server belongs to this instance. Making somebody else's server a replica would erase its data.
         let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;
         match mark.as_array().and_then(|pair| pair.get(1)?.as_str()) == Some(&self.mark) {
             true => Ok(server),
@@ -74,11 +75,11 @@ impl Servers {
         }
     }
 
-    /// Asks a server for its state. The inner error says why one that answers is not ready.
+    /// Asks a server for its state. The inner error says why a server that replies is not ready.
     pub(crate) async fn probe(self, address: String) -> Result<Result<Probe, String>, Failure> {
         let (servers, address) = (&self, &address);
         let ask = |idle: Option<Connection>| async move {
-            // A demotion closes idle connections, which is no sign of trouble.
+            // A demotion closes idle connections, so a failure here is normal. Try again on a new connection.
             if let Some(mut server) = idle
                 && let Ok(info) = server.info().await
             {
@@ -177,7 +178,7 @@ impl Connection {
         self.conn.write_all(&request).await.map_err(transient)
     }
 
-    /// The next piece of the RDB file that answers `SYNC`.
+    /// Reads the next chunk of the RDB file that the server sends in reply to `SYNC`.
     pub(crate) async fn next_chunk(
         &mut self,
         env: &Env,

@@ -147,7 +147,7 @@ async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible,
         let records = ledger.lease.entries(RECORDS);
         let recorded = records.keys().filter_map(|key| key.strip_prefix(RECORDS));
         for name in recorded.chain(declaration.instances.keys().map(String::as_str)) {
-            // Without a record there is nothing to delete: a journal of that name is somebody else's.
+            // Skip a deleted instance that has no record. There is nothing to delete, and a journal of that name belongs to somebody else.
             let new = || {
                 declaration
                     .instances

@@ -39,7 +39,7 @@ pub(crate) struct AddressFlags {
 }
 
 impl AddressFlags {
-    /// The addresses of `--virtual-ip` with their voters, or what is wrong with the flags.
+    /// Returns the addresses of `--virtual-ip` with their voters, or a message that says what is wrong with the flags.
     pub(crate) fn virtual_ips(&self) -> Result<Vec<VirtualIp>, String> {
         let mut all: Vec<VirtualIp> = Vec::new();
         for mut vip in self.virtual_ip.iter().cloned() {

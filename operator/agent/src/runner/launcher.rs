@@ -17,10 +17,10 @@ use std::process::{Command, ExitCode, Stdio};
 
 /// The first argument that makes `redoubt-agent` a launcher.
 const LAUNCH: &str = "--launch";
-/// Variables that begin like this are meant for the agent alone.
+/// The prefixes of environment variables that are meant only for the agent. Its processes don't inherit them.
 const OWN_VARIABLES: [&str; 3] = ["REDOUBT_", "NOTIFY_SOCKET", "WATCHDOG_"];
 
-/// The agent's part. Blocks.
+/// Starts a launcher, writes its pid file and lets it execute `command`. Runs in the agent, and blocks.
 pub(super) fn spawn(
     directory: &Directory,
     name: &str,
@@ -61,7 +61,7 @@ pub(super) fn spawn(
     recorded
 }
 
-/// The launcher's part. Returns `None` if this process is no launcher, and otherwise returns only after a failure.
+/// Executes the program if this process is a launcher, and then returns only on failure. Returns `None` if this process is not a launcher.
 pub(crate) fn run_if_asked() -> Option<ExitCode> {
     let mut args = std::env::args_os().skip(1);
     args.next().filter(|first| first == LAUNCH)?;

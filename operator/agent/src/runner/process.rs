@@ -16,7 +16,7 @@ use std::process::ExitStatus;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Dropping the handle leaves the process running.
+/// A handle on a process. Dropping the handle leaves the process running.
 pub(crate) struct Process {
     pid: Pid,
     pidfd: AsyncFd<OwnedFd>,
@@ -25,7 +25,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The process of a pid file, if it still runs. Blocks.
+    /// Returns the process that a pid file names, if it still runs. Blocks.
     pub(crate) fn adopt(pid_file: &Path) -> io::Result<Option<Process>> {
         let recorded = if_found(read_text(pid_file))
             .map_err(failed("read", pid_file))?
@@ -50,9 +50,9 @@ impl Process {
         let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
         };
-        // The pidfd comes first. In the other order, the pid could be reused after its start time was read.
+        // Open the pidfd before reading the start time. In the other order, the pid could be reused between the two steps.
         let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
-            // The last two mean that the number now belongs to a thread.
+            // `INVAL` and `NOENT` mean that the pid now belongs to a thread.
             Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => return Ok(None),
             opened => opened?,
         };
@@ -78,7 +78,7 @@ impl Process {
         self.pid
     }
 
-    /// Waits until all its threads have ended. Its ports and locks are free then. Cancel-safe.
+    /// Waits until all threads of the process have ended, so that its ports and locks are free. Cancel-safe.
     pub(crate) async fn ended(&self) {
         // This fails only while the runtime shuts down, which says nothing about the process.
         if self.pidfd.readable().await.is_err() {
@@ -101,7 +101,7 @@ impl Process {
         );
         // A pid is not reused while its group has members. So if a live process has this pid, the group is no longer ours.
         if matches!(Process::open(self.pid.as_raw_pid().unsigned_abs()), Ok(None)) {
-            // The group is usually empty, which is an error.
+            // The call fails if the process group is empty, which is the usual case.
             let _ = kill_process_group(self.pid, Signal::KILL);
         }
         let status = status.ok()??;

@@ -65,14 +65,14 @@ impl Systemd {
                     .map_err(failed("create", &dir))?;
                 write_text(&path, &text)?;
             }
-            // systemd warns about a unit that is not public.
+            // systemd warns about a unit file that is not world-readable.
             set_permissions(&path, Permissions::from_mode(0o644))
         });
         writing.await?;
         if self.property(name, &unit, "NeedDaemonReload").await? == "yes" {
             self.systemctl(name, &["daemon-reload"]).await?;
         }
-        // `start` would keep a process that has no pid file, and whose command line is therefore unknown.
+        // Use `restart`, because `start` would keep a running process that has no pid file. The command line of such a process is unknown.
         self.systemctl(name, &["restart", &unit]).await?;
         let pid = self
             .property(name, &unit, "MainPID")
@@ -94,7 +94,8 @@ Process::open(pid)
         self.if_loaded("stop", name, role).await
     }
 
-    /// `None` if systemd does not know. It forgets a unit that has ended without a failure.
+    /// Returns the exit status of a unit's process, or `None` if systemd does not know it. systemd forgets a unit that has ended without a
+    /// failure.
     pub(super) async fn exit_status(&self, name: &str, role: Role) -> Option<ExitStatus> {
         let unit = self.unit(name, role);
         let cause = self.property(name, &unit, "ExecMainCode").await.ok()?;
@@ -125,7 +126,7 @@ Process::open(pid)
         self.systemctl(name, &["daemon-reload"]).await.map(drop)
     }
 
-    /// The name must not begin with `redoubt-`: the package's drop-in for such units sets their user and restarts them.
+    /// Returns the unit's name. It must not begin with `redoubt-`: the package's drop-in for such units sets their user and restarts them.
     fn unit(&self, name: &str, role: Role) -> String {
         format!("redoubt.{}.{name}-{role}.service", self.agent)
     }
@@ -162,12 +163,13 @@ Process::open(pid)
             command = words.join(" "),
             dir = escape(directory.workload(name)),
             log = escape(directory.log(name, role)),
-            // systemd takes 0 for no limit.
+            // For systemd, 0 means no limit.
             timeout = self.stop_timeout.as_millis().max(1),
         )
     }
 
-    /// A pattern matches only loaded units, and systemctl succeeds if it matches none.
+    /// Runs `systemctl VERB` on the unit if it is loaded. It passes a pattern, because a pattern matches only loaded units and systemctl
+    /// succeeds if none matches.
     async fn if_loaded(&self, verb: &str, name: &str, role: Role) -> io::Result<()> {
         let pattern = format!("{}*", self.unit(name, role));
         self.systemctl(name, &[verb, &pattern]).await.map(drop)
@@ -180,7 +182,8 @@ Process::open(pid)
         Ok(value.trim().to_owned())
     }
 
-    /// Each workload is a target of its own, so a unit that hangs uses up no other workload's share of the executor.
+    /// Runs systemctl and returns its output. Each workload is a separate target of the executor, so a hanging unit does not use up another
+    /// workload's share.
     async fn systemctl(&self, name: &str, args: &[&str]) -> io::Result<String> {
         let command = Command::new(Weight::High, name, format!("run systemctl {}", args.join(" ")))
             .lasting(self.stop_timeout);

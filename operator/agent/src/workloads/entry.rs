@@ -15,7 +15,7 @@ pub(super) struct Entry {
     shared: Arc<Shared>,
     record: Mutex<Arc<Record>>,
     health: Mutex<Health>,
-    /// Only this lock is held during I/O.
+    /// Serializes updates of the record. It is the only lock that is held during I/O.
     updating: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -80,8 +80,8 @@ impl Entry {
 }
 
 impl Update {
-    /// Stores a record and then publishes it. The writing thread does both and holds the lock, so a cancelled request can't leave the
-    /// memory behind the disk.
+    /// Stores a record and then publishes it. The writing thread does both while it holds the lock, so a cancelled request can't leave an
+    /// older record in memory than on disk.
     pub(super) async fn commit(self, next: Record) -> io::Result<()> {
         if next == *self.record {
             return Ok(());

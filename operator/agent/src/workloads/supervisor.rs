@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::Instrument;
 
-/// How often a supervisor looks at the clock, the logs and the data, and repeats a step that failed.
+/// How often a supervisor checks for due restarts, oversized logs and a member's data, and retries a failed step.
 const TICK: Duration = Duration::from_millis(250);
 
 pub(super) struct Supervisor {
@@ -112,7 +112,7 @@ impl Supervisor {
         self.start(&due).await
     }
 
-    /// Starts the processes that are due. If none runs, it starts all as a new incarnation.
+    /// Starts the processes that are due. If no process is running, starts all of them as a new incarnation.
     async fn start(&mut self, mut due: &[Role]) -> io::Result<()> {
         let update = self.entry.update().await;
         let Some(workload) = update.record.current() else {
@@ -148,7 +148,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// The proxy stops first, because it needs its server to answer its last clients.
+    /// Stops the processes in reverse order. The proxy stops first, because it needs its server to answer its last clients.
     async fn stop(&mut self, roles: &[Role]) -> io::Result<()> {
         for &role in roles.iter().rev() {
             self.shared

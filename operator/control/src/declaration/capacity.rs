@@ -1,4 +1,5 @@
-//! Checks that each instance has room, and that no address or port is used twice. Each check is a look-up, so large files stay fast.
+//! Checks that each instance has enough hosts, and that no address or port is used twice. Each check is a look-up, so large files stay
+//! fast.
 
 use super::{Access, DeclaredSite, Instance};
 use redoubt_kubernetes::KubernetesConfig;
@@ -6,7 +7,7 @@ use redoubt_workload::Cell;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The sites and instances that were checked so far. Each map leads to the name of the site or instance that uses its key.
+/// The sites and instances that were checked so far. Each address or port maps to the name of the site or instance that uses it.
 #[derive(Default)]
 pub(super) struct Capacity {
     clusters: BTreeMap<String, Cluster>,
@@ -18,9 +19,9 @@ pub(super) struct Capacity {
 #[derive(Default)]
 struct Cluster {
     is_kubernetes: bool,
-    /// Hosts that are not drained.
+    /// The number of hosts that are not drained.
     hosts: usize,
-    /// Any two instances of a cluster may come to share a host.
+    /// The instance that uses each port. Ports must be unique in the cluster, because any two of its instances may end up on the same host.
     ports: BTreeMap<u16, String>,
 }
 

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// A journal's leader keeps track of 64 cells, and a move doubles their number for a while.
+/// The maximum number of containers of an instance. A journal's leader tracks at most 64 cells, and a move doubles their number for a
+/// while.
 const CONTAINERS_MAX: u32 = 32;
 
 type Sites = BTreeMap<String, DeclaredSite>;

@@ -71,7 +71,7 @@ fn a_mistake_is_refused_with_its_place() {
     }
 }
 
-/// Comparing every pair of these instances or hosts takes longer than any test may run.
+/// The file is so large that a check which compared every pair of instances or hosts would exceed the test's time limit.
 #[test]
 fn a_declaration_of_the_largest_size_is_checked() {
     const COUNT: usize = 40_000;

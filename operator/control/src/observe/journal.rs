@@ -1,4 +1,4 @@
-//! What a journal's leader knows of the cells.
+//! Reads the state of an instance's cells from its journal's leader.
 
 use super::{Journal, Role};
 use crate::context::Context;
@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
-/// Cells and replays report at least once a second.
+/// How long a report counts as current. Cells and replays report at least once a second.
 const REPORT_LIFE: Duration = Duration::from_millis(2500);
-/// How a proxy reports a server that does not answer. One that is busy with a script does answer.
+/// The text with which a proxy reports that its server does not reply. A server that is busy with a script does reply.
 const SERVER_IS_SILENT: &str = "the server can't be asked";
 
 #[derive(Clone)]
@@ -41,11 +41,11 @@ impl JournalView {
     }
 }
 
-/// Keeps its connections from one question to the next.
+/// Reads the journal's state, and reuses its connections between reads.
 #[derive(Default)]
 pub(super) struct JournalReader {
     nodes: CachedClient,
-    /// Asking all nodes for their status would wait for a dead one.
+    /// A client for the leader alone. A status request to all nodes would wait for any dead node.
     leader: CachedClient,
     /// The result of [`released_by`] for the latest epoch.
     released: Option<(Option<Epoch>, Option<String>)>,
@@ -70,7 +70,7 @@ impl JournalReader {
         let described = match nodes.describe(DESCRIBE_DEADLINE).await {
             Ok(described) => described,
             Err(ClientError::Refused { reason, message }) => {
-                // A client is bound to the first journal of this name that it has met.
+                // Drop the clients: a client stays bound to the first journal of this name that it has seen.
                 *self = JournalReader::default();
                 return match reason {
                     Reason::UnknownJournal => Ok(JournalView::without_cells(Journal::Missing)),
@@ -126,7 +126,7 @@ impl JournalReader {
     }
 }
 
-/// The cell that gave its lease back before `epoch` began.
+/// Returns the cell that released its lease before `epoch` began.
 async fn released_by(client: &Client, epoch: Option<Epoch>) -> Result<Option<String>, ClientError> {
     let mut cell = None;
     let read = client.events(0, false, |event| {
@@ -146,7 +146,8 @@ pub(crate) fn serving(writer: &Writer) -> Option<String> {
     (writer.serves() && has_lease).then(|| writer.holder_name.clone())
 }
 
-/// A proxy keeps its lease for a while when its server hangs. Its reports then come late, so the last one counts at any age.
+/// Returns the role of the cell that holds the lease. A proxy keeps its lease for a while when its server hangs. Its reports then come
+/// late, so the latest report counts however old it is.
 fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
     let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
     match reports.min_by_key(|(_, age)| *age) {

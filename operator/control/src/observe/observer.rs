@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
-/// After a longer gap between two observations, nothing is known to have lasted: the operator itself was paused.
+/// The longest normal gap between two observations. A longer gap means that the operator itself was paused, so all timers start again.
 const GAP_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Observer {
@@ -27,7 +27,7 @@ pub(crate) struct Observer {
     observed_at: BootTime,
     journal: Option<Poller<JournalView>>,
     servers: Servers,
-    /// By address. The inner error says why a server that answers is not ready.
+    /// A poller for each plain server, by address. The inner error says why a server that replies is not ready.
     probes: BTreeMap<String, Poller<Result<Probe, String>>>,
     /// Each site's containers as it last reported them.
     known: BTreeMap<String, Vec<Container>>,
@@ -35,7 +35,7 @@ pub(crate) struct Observer {
     container_timers: Timers<(Discriminant<Role>, Discriminant<Status>, String, bool)>,
 }
 
-/// Since when each name has been in its state.
+/// The current state of each site or container, and the time at which that state began.
 struct Timers<S>(BTreeMap<String, (S, BootTime)>);
 
 impl<S: PartialEq> Timers<S> {
@@ -76,7 +76,7 @@ impl Observer {
         }
     }
 
-    /// Observes once every peer has answered or failed for the first time.
+    /// Waits until every site, journal and server has answered or failed once, and then observes the instance.
     pub(crate) async fn observe_patiently(&mut self, record: &Record, since: BootTime) -> Observed {
         self.context.fleet.first_polls().await;
         self.observe(record, since).await;
@@ -85,7 +85,7 @@ impl Observer {
         self.observe(record, since).await
     }
 
-    /// Observes within a second, whatever hangs. Answers to questions from before `since` don't count.
+    /// Observes the instance within a second, even if a peer hangs. Ignores the answers to requests that were sent before `since`.
     pub(crate) async fn observe(&mut self, record: &Record, since: BootTime) -> Observed {
         let sights = self.context.fleet.look(since).await;
         let taken = addresses_of_others(&sights, &record.instance);
@@ -139,7 +139,7 @@ impl Observer {
         }
     }
 
-    /// The containers, still without roles. A server outlives its agent, so those of silent sites count too.
+    /// Returns the containers, without their roles yet. It includes the containers of silent sites, because a server outlives its agent.
     fn containers(&mut self, record: &Record, sites: &BTreeMap<String, SeenSite>) -> Vec<Seen> {
         self.known.retain(|name, _| {
             sites.get(name).is_some_and(SeenSite::is_silent) && record.sites.contains(name)
@@ -149,7 +149,7 @@ impl Observer {
                 self.known.insert(name.clone(), deployed.containers.clone());
             }
         }
-        // The master may serve on, even on a host that is no longer declared.
+        // The master may still be serving, even on a host that is no longer declared.
         let is_silent = |name: &String| sites.get(name).is_none_or(SeenSite::is_silent);
         if let Some(master) = record.master.as_ref().filter(|master| is_silent(&master.site)) {
             self.known.entry(master.site.clone()).or_insert_with(|| {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const ASK: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(100);
-/// A handover is over or void after this long.
+/// The time after which a handover has either finished or expired.
 const HANDOVER_MAX: Duration = Duration::from_secs(15);
 /// The lease that keeps writers away while their journal is deleted.
 const DELETION_LEASE: Duration = Duration::from_secs(60);
@@ -37,8 +37,9 @@ pub(super) async fn create_journal(job: &Job) -> Result<Outcome, Failure> {
     done(format!("its cluster id is {}", created.cluster), Effect::None)
 }
 
-/// The journal demotes the old master, by granting a higher epoch, and the successor's proxy promotes its server. Neither waits for
-/// the operator, which sees to it that an alarm is raised if they don't.
+/// Waits until a cell has taken over. The failover itself does not wait for the operator: the journal demotes the old master by granting a
+/// higher epoch, and the successor's proxy promotes its server. The operator only makes sure that an alarm is raised if this does not
+/// happen.
 pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
     let command = command(job, Weight::Critical, "wait for a cell to take over");
@@ -99,7 +100,7 @@ pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure>
     }
 }
 
-/// Waits until a cell serves. Returns its name, and a sentence about it.
+/// Waits until a cell serves. Returns its name and a text for the event.
 async fn await_writer(job: &Job, client: &Client) -> Result<(String, String), Failure> {
     loop {
         let writer = client.describe(ASK).await.map_err(transient)?.writer;
@@ -111,8 +112,8 @@ async fn await_writer(job: &Job, client: &Client) -> Result<(String, String), Fa
     }
 }
 
-/// Runs `redoubt export`. It makes the file only when it is whole and synced, and the name says what it covers, so an existing file
-/// is the result of an earlier try.
+/// Exports a last base with `redoubt export`, unless the file exists. That command creates the file only when it is complete and synced,
+/// and the name contains the cluster id and the offset. So an existing file is the result of an earlier try.
 pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
     let (context, flags) = (&job.context, &job.context.flags);
     let described = context
@@ -167,7 +168,7 @@ pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
 /// Deletes the journal if it still ends at `end`. Becoming its writer makes the tail final, so no write can slip in after the check.
 pub(super) async fn delete_journal(job: &Job, end: &JournalEnd) -> Result<(), Failure> {
     let client = &job.context.client(&job.instance.name)?;
-    // The same for an operator that resumes the task, which then need not wait for the lease to end.
+    // The holder id is the task's number. An operator that resumes the task gets the same id, so it need not wait for the lease to expire.
     let holder = HolderId::new(job.token.task).ok_or_else(|| transient("the task has no number"))?;
     let delete = || async move {
         let list = client.journals(ASK).await.map_err(transient)?;

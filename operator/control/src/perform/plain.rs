@@ -17,15 +17,15 @@ use std::time::Duration;
 const CATCH_UP: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_millis(20);
 const DISCONNECT_CLIENTS: &[&str] = &["CLIENT", "KILL", "TYPE", "normal"];
-/// A master that demands more replicas than it can have refuses writes, and still serves a full sync.
+/// The settings that stop writes. A master that requires more replicas than it can have refuses writes, but still serves a full sync.
 const FROZEN: [(&str, &str); 2] = [
     ("min-replicas-to-write", "1000000"),
     ("min-replicas-max-lag", "10"),
 ];
 const THAWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
 
-/// The failed master is out of reach or a replica already. The record demotes it: clients are directed elsewhere, and it is made a
-/// replica as soon as it answers.
+/// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so only the record demotes it: clients
+/// are directed elsewhere, and it is made a replica as soon as it replies.
 pub(super) async fn promote(job: &Job, from: Option<Target>, to: Target) -> Result<Outcome, Failure> {
     // One try: if this server fails too, the planner must choose again.
     let command = command(Weight::Critical, &to, "promote the server").once();
@@ -60,8 +60,8 @@ async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Re
     let (mut server, info) = connect(job, target).await?;
     let replicaof = ["REPLICAOF", host, port];
     let mut commands = vec![&replicaof[..]];
-    // A master whose successor died during a handover waits for ever, and refuses REPLICAOF. The abort resumes its paused clients, so
-    // it must be a replica before it serves them.
+    // If the successor died during a handover, the master waits for ever and refuses `REPLICAOF`. `FAILOVER ABORT` ends the wait, but also
+    // resumes the paused clients. The server must be a replica before it serves them, so both commands go in one write.
     if is_handing_over(&info) {
         commands.insert(0, &["FAILOVER", "ABORT"]);
     }
@@ -127,12 +127,12 @@ pub(super) async fn export(job: &Job, master: &Target) -> Result<Outcome, Failur
     job.exported(&path, None)
 }
 
-/// Stores the server's dataset at `path`, once it is whole and synced.
+/// Downloads the server's dataset. The file appears at `path` only once it is complete and synced.
 async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), Failure> {
     let (context, partial) = (&job.context, path.with_extension("partial"));
     let file = context
         .on_disk(partial.clone(), |files, partial| {
-            // An earlier try may have left one. If it can't be removed, the next call says so.
+            // An earlier try may have left a partial file. If it can't be removed, `open` fails.
             let _ = files.remove(partial);
             files.open(partial, Mode::CreateNew)
         })
@@ -186,7 +186,7 @@ pub(super) async fn thaw(job: &Job, target: &Target) -> Result<Outcome, Failure>
     done("it takes writes", Effect::Thawed(target.container.clone()))
 }
 
-/// Connects to the very process that the planner saw. Returns its `INFO` too.
+/// Connects to the server, and checks that it is still the process that the planner saw. Also returns its `INFO`.
 async fn connect(job: &Job, target: &Target) -> Result<(Connection, Vec<u8>), Failure> {
     let servers = Servers::new(&job.context, &job.instance);
     let mut server = servers

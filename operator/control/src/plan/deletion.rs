@@ -53,7 +53,7 @@ fn export_server(now: &Situation<'_>, plan: &mut Plan) {
     }
 }
 
-/// Removes whatever a site has of the instance.
+/// Plans the removal of the instance's containers from one site.
 pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why: &str, plan: &mut Plan) {
     match (&site.state, now.record.sites.contains(name)) {
         (SiteState::Silent(error), true) => plan.wait(format!(
@@ -62,7 +62,7 @@ pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why:
         _ if now.record.strangers.contains(name) => plan.wait(format!(
             "{name} keeps its containers, since they have data of unknown origin"
         )),
-        // Even from a site that looks empty: the task's token stops a deployment that is still on its way.
+        // Send the removal even if the site looks empty: its token makes the site refuse a deployment that is still in flight.
         (_, true) => plan.add(
             Task::Remove {
                 site: name.to_owned(),

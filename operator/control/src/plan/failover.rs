@@ -5,7 +5,7 @@ use crate::observe::{Journal, Probe, Role, Seen, SeenSite};
 use crate::task::{Target, Task};
 use std::cmp::Reverse;
 
-/// The successor and the reason, or what to wait for.
+/// The successor and the reason for the failover, or else the reason to wait.
 type Choice<'a> = Result<(&'a Seen, String), String>;
 
 pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
@@ -49,7 +49,8 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     }
 }
 
-/// Cells take over by themselves, usually before the operator has looked. Overruling them would interrupt the clients again.
+/// Chooses the successor among cells, and accepts a cell that already serves. Cells take over by themselves, usually before the operator
+/// notices. Choosing another cell would interrupt the clients again.
 fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>, released_by: Option<&String>) -> Choice<'a> {
     let serving = writer
         .map(|name| {
@@ -105,7 +106,7 @@ fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
         }
         Some(_) => return Err(format!("the master {name} is not seen to serve")),
     };
-    // A handover has taken effect, and its answer was lost.
+    // A handover may have succeeded although its reply was lost. The old master then follows its successor.
     let followed = old
         .and_then(Seen::loaded)
         .filter(|old| old.hears_master)
@@ -115,7 +116,7 @@ fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
     if let Some(seen) = now.observed.containers.iter().find(is_successor) {
         return Ok((seen, format!("the master {name} has handed over")));
     }
-    // A replica that has only just fallen silent may hold the most.
+    // A replica that has only just stopped replying may have the highest offset.
     let is_late = |seen: &&Seen| seen.probe.is_none() && !seen.has_ended() && seen.lasted < now.patience.down;
     if let Some(late) = now
         .observed
@@ -126,7 +127,7 @@ fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
     {
         return Err(format!("{why}; waiting for {} to answer", late.name()));
     }
-    // Offsets compare only among the processes that shared the master's history.
+    // Offsets are comparable only among the processes that shared the master's history.
     let in_sync = answering(now).filter(|(seen, _)| {
         seen.run_id() == now.record.in_sync.get(seen.name()) || seen.run_id() == from.run_id.as_ref()
     });
@@ -152,7 +153,7 @@ fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
     }
 }
 
-/// The server with the most keys, once every server that may have some has answered.
+/// Returns the server with the most keys, once every server that may have data has replied.
 fn fullest<'a>(now: &Situation<'a>) -> Result<&'a Seen, String> {
     let observed = now.observed;
     let silent_sites = now
@@ -190,7 +191,7 @@ fn answering<'a>(now: &Situation<'a>) -> impl Iterator<Item = (&'a Seen, &'a Pro
         .filter_map(|seen| Some((seen, seen.loaded()?)))
 }
 
-/// Ranks containers that hold the same data. The greatest makes the best master.
+/// Ranks containers that hold the same data. The container with the greatest value is the best master.
 pub(super) fn preference<'a>(now: &Situation<'_>, seen: &'a Seen) -> impl Ord + use<'a> {
     (
         seen.is_running(),

@@ -12,7 +12,7 @@ pub(super) fn place<'a>(
     observed: &Observed,
 ) -> BTreeMap<&'a str, u32> {
     let instance = &record.instance;
-    // Instances that are created together see the same loads. Each therefore begins with another host.
+    // Instances that are created together see the same loads. To spread them, each instance starts its search at a different host.
     let position = declaration
         .instances
         .keys()

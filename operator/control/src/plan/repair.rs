@@ -1,4 +1,4 @@
-//! Creates, starts and connects containers. Nothing here takes a working copy away.
+//! Plans the tasks that create, start and connect containers. None of them takes a working copy away.
 
 use super::{Plan, Situation};
 use crate::observe::{Journal, Role, Seen, SiteState};
@@ -6,14 +6,14 @@ use crate::task::{Cause, Target, Task};
 use redoubt_workload::Status;
 use std::time::Duration;
 
-/// How long the master's cluster has a new instance to itself, so that the first master is where it belongs.
+/// How long a new instance is deployed only to the master's cluster, so that its first master starts there.
 const HEAD_START: Duration = Duration::from_secs(10);
 
 pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     if let Some(master) = now.master.filter(|_| !now.record.instance.journal) {
         connect(now, &Target::of(master), plan);
     }
-    // The declaration can't show a clash with an instance that has left the file.
+    // An instance that was removed from the file may still hold the address. The checks of the declaration can't find that conflict.
     let mut addresses = now.record.instance.server.addresses.iter();
     match addresses.find_map(|address| now.observed.taken.get_key_value(&address.ip)) {
         Some((ip, other)) => plan.wait(format!("instance {other} still has the address {ip}")),
@@ -44,7 +44,7 @@ fn connect(now: &Situation<'_>, master: &Target, plan: &mut Plan) {
             );
         }
     }
-    // Two containers have one address when a Pod has inherited it from another.
+    // Compare run IDs, because two containers have the same address when a Pod has inherited it from another Pod.
     for seen in now
         .observed
         .containers
@@ -155,7 +155,8 @@ fn restart(now: &Situation<'_>, seen: &Seen, plan: &mut Plan) {
     }
 }
 
-/// A rollout stops at a container that does not work. The corrected settings must still reach that one.
+/// Whether to restart a broken container because its settings are outdated. A rollout stops at a container that does not work, but
+/// corrected settings must still reach that container.
 fn may_mend_by_settings(now: &Situation<'_>, seen: &Seen, lasted: Duration) -> bool {
     let is_dispensable = match now.observed.journal {
         Journal::Found { .. } => true,
@@ -168,8 +169,8 @@ fn may_mend_by_settings(now: &Situation<'_>, seen: &Seen, lasted: Duration) -> b
         && (seen.has_ended() || lasted >= now.patience.down)
 }
 
-/// Whether silence shows that the container hangs. A plain server may just be out of this operator's reach, and could then not be
-/// promoted again after a restart.
+/// Whether the container's silence proves that it hangs. A plain server may only be unreachable from this operator. After a restart, the
+/// operator could then not promote it again.
 fn is_silence_proof(now: &Situation<'_>, seen: &Seen) -> bool {
     let all = || now.observed.containers.iter();
     let is_master = now

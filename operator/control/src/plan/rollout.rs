@@ -42,7 +42,7 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
         .partition(is_unready);
     let is_complete = all_work && unready.is_empty();
     let outdated = standbys.iter().find(|seen| seen.container.outdated);
-    // Just after a restart, the report that a replica is well may be its predecessor's.
+    // Just after a restart, a report that a replica is healthy may still come from its previous process.
     let is_steady = standbys
         .iter()
         .chain(&unready)
@@ -77,8 +77,8 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     }
 }
 
-/// Earlier settings may be why a standby never gets ready, so it gets the new ones first. The journal has all of its data.
-/// While a standby is unready with the new settings, the others keep theirs.
+/// Restarts an unready standby that has outdated settings, since they may be why it never gets ready. This is safe, because the journal has
+/// all of its data. While any standby is unready with the new settings, the other standbys keep their old settings.
 fn restart_unready(now: &Situation<'_>, unready: &[&Seen], plan: &mut Plan) {
     let may_restart = matches!(now.observed.journal, Journal::Found { .. })
         && unready.iter().all(|seen| seen.container.outdated);

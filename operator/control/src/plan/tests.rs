@@ -7,12 +7,12 @@ use effects::Luck;
 use proptest::prelude::*;
 use world::{Life, World};
 
-/// What happens to a settled instance, how many seconds the operator then gets, and all that it does.
+/// A test case: its name, a change to a settled instance, the seconds that the operator then runs, and all expected tasks.
 type Row = (&'static str, fn(&mut World), usize, &'static str);
 
 const DELETE: &str = "rule = 'east', containers = 3, delete = true";
 
-/// The master is a1, and the replicas are a2 and west-0.
+/// Runs each row on a settled instance whose master is a1 and whose replicas are a2 and west-0.
 fn check(journal: bool, rows: &[Row]) {
     let wrong = rows.iter().filter_map(|(situation, happen, seconds, expected)| {
         let mut world = World::new(journal);
@@ -205,7 +205,7 @@ fn design_1_rows_for_plain_servers() {
 
 /// Gives the instance a virtual IP. The rollout leaves the master on a2.
 fn add_address(world: &mut World) {
-    // The parser would refuse it beside Kubernetes. Here west-0 only stands for a third host.
+    // The parser refuses a virtual IP for an instance that uses Kubernetes, so add it directly. Here west-0 only stands for a third host.
     let instance = world.declaration.instances.get_mut("orders").unwrap();
     instance.server.addresses.push(redoubt_workload::Address {
         ip: [10, 0, 0, 1].into(),
@@ -296,7 +296,7 @@ fn happen(world: &mut World, happening: Happening) {
 }
 
 proptest! {
-    /// `effects.rs` checks each task on the way.
+    /// `effects.rs` checks each task as it runs.
     #[test]
     fn design_1_any_history_ends_as_declared_and_no_task_loses_data(
         journal: bool,
@@ -306,7 +306,7 @@ proptest! {
         for happening in history.into_iter().chain([Happening::Heal]) {
             happen(&mut world, happening);
         }
-        // Plain servers that all hang need a person: they look like a firewall.
+        // If all plain servers hang, a person must step in, because the operator can't distinguish that from a firewall.
         if !journal && world.units.values().all(|unit| unit.life == Life::Hung) {
             happen(&mut world, Happening::Fail(0, Life::Ended));
         }

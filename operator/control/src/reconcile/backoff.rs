@@ -7,7 +7,7 @@ use std::time::Duration;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const FAILOVER_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A task that has not been needed for so long begins anew.
+/// A task's backoff is reset after the task has not been needed for this long.
 const MEMORY: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Backoff {
 
     pub(super) fn allows(&self, task: &Task, hung_after: Duration, now: BootTime) -> bool {
         let (first, most) = match task {
-            // What looks hung may only be slow to start. It gets twice the time with each restart.
+            // A container that seems to hang may only be slow to start. Each restart doubles the time that it gets.
             Task::Restart {
                 cause: Cause::Hung, ..
             } => (hung_after, MEMORY),

@@ -5,7 +5,7 @@ use crate::record::LastBase;
 use crate::task::{Effect, Task};
 use redoubt_workload::Workload;
 
-/// What becomes of the tasks of one step.
+/// Whether the tasks of one step succeed, or lose their request or their answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Luck {
     Done,
@@ -14,7 +14,7 @@ pub(super) enum Luck {
 }
 
 impl World {
-    /// One step, with all tasks that may run together. Returns them, or `None` if there is nothing left to do.
+    /// Runs one step, with all tasks that may run together. Returns those tasks, or `None` if there is nothing left to do.
     pub(super) fn reconcile(&mut self, luck: Luck) -> Option<Vec<Task>> {
         let plan = self.step();
         if plan.is_settled() || self.is_deleted {

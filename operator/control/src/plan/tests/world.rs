@@ -26,7 +26,7 @@ pub(super) struct Unit {
     pub(super) offset: u64,
     pub(super) data: BTreeSet<u64>,
     pub(super) frozen: bool,
-    /// The journal's cluster when the cell started. It reports to no other.
+    /// The journal's cluster id when the cell started. The cell reports only to that cluster.
     cluster: u32,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct World {
     pub(super) unready: BTreeSet<String>,
     /// The journal's writes, if it exists.
     pub(super) journal: Option<BTreeSet<u64>>,
-    /// A recovery changes it.
+    /// The journal's cluster id. A recovery changes it.
     pub(super) cluster: u32,
     pub(super) has_quorum: bool,
     pub(super) writer: Option<String>,
@@ -153,7 +153,7 @@ impl World {
         (self.is_connected(name) && self.units[name].follows.is_none()).then(|| name.clone())
     }
 
-    /// Lets a second pass, and plans.
+    /// Advances the simulation by one second, and returns the new plan.
     pub(super) fn step(&mut self) -> Plan {
         self.now += 1;
         let (now, can_write) = (self.now, self.has_quorum && self.journal.is_some());

@@ -38,7 +38,7 @@ async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_
         println!("round {round}: {faults:?} with {roles:?}");
         load.progress().await;
         let began = SystemTime::now();
-        // Some faults end within a lease, and some outlast the operator's.
+        // Some faults are shorter than any lease, and some last longer than the operator's lease.
         let lasts = tokio::time::sleep(Duration::from_millis(500 + dice.roll(4000)));
         for &fault in &faults {
             world.cause(fault).await;
@@ -68,7 +68,8 @@ async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_
     delays.print();
 }
 
-/// Tasks are numbered in a row, so a gap is a task without an event. `known` holds the events of earlier rounds.
+/// Checks that each task has exactly one event. Tasks have consecutive numbers, so a gap means a task without an event. `known` holds the
+/// events of earlier rounds.
 async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
     let events = eventually("an event for every task", PATIENCE, || async {
         if let Some(task) = open_task().await? {

@@ -142,7 +142,7 @@ async fn roll_out_a_setting(lab: &Lab, keys: &str) {
     }
 }
 
-/// Deletes the instance while a client counts, and checks that the last base has every acknowledged write.
+/// Deletes the instance while a client increments a counter, and checks that the last base has every acknowledged write.
 async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
     write(words[0]).await;
     let mut counter = connect(VIP).await.unwrap();
@@ -247,7 +247,7 @@ async fn design_1_plain_servers_are_created_failed_over_changed_and_deleted() {
     })
     .await;
 
-    // A master that returns empty must not empty its replica.
+    // A master that restarts without its data must not wipe its replica.
     A1.kill();
     fs::remove_dir_all(lab.workload_dir(A1, "orders").join("data")).unwrap();
     A1.heal();
@@ -314,7 +314,7 @@ async fn design_1_what_others_have_is_left_alone() {
     let mut foreign = eventually("a foreign server", PATIENCE, || CLIENT.connect("10.77.0.21:7000")).await;
     let () = foreign.set("precious", 1).await.unwrap();
 
-    // `orders` leaves the file. One new instance wants its address, and another the foreign server's port.
+    // Remove `orders` from the file. Declare one new instance with the address of `orders`, and another with the foreign server's port.
     lab.declare(&format!(
         "{}
         [rules]

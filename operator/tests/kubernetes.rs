@@ -93,7 +93,7 @@ fn spawn(command: &mut Command, log: &Path) -> Child {
     command.kill_on_drop(true).spawn().unwrap()
 }
 
-/// Looks until it sees something that meets the condition. Prints how long that took.
+/// Calls `look` until its result meets the condition. Prints how long that took.
 async fn until<T: Debug>(what: &str, look: impl AsyncFn() -> T, condition: impl Fn(&T) -> bool) -> T {
     let start = Instant::now();
     let seen = eventually(what, PATIENCE, || async {

@@ -46,7 +46,8 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    /// Runs the calling test again in private namespaces. Returns the lab in that run, and `None` after it.
+    /// Runs the calling test again in private namespaces. Returns the lab in that inner run. The outer run gets `None` once the inner run
+    /// has ended.
     pub(crate) fn enter() -> Option<Lab> {
         let dir = isolated()?;
         script(&["up"]);

@@ -1,4 +1,4 @@
-//! How an operator takes the lease, and what it can do with it.
+//! Acquires the operator's lease, and gives its holder access to the store.
 
 use crate::image::{RESERVED, encode};
 use crate::writer::{Commit, Writer};
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 /// How often a waiting operator asks for the lease.
 const CLAIM_EVERY: Duration = Duration::from_millis(200);
-/// Commits that wait in the queue at most. Further callers wait for a place.
+/// The most commits that wait in the queue. Further callers wait until the queue has space.
 const QUEUED_MAX: usize = 64;
 
 /// The lease, and the right to write. Dropping it stops the renewals.
@@ -29,11 +29,11 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Creates the journal if need be, waits for as long as another operator holds the lease, takes it, and loads the entries. `nodes` is
-    /// a client of any journal of the nodes, and `env` must reach them as that client does.
+    /// Takes the lease and loads the entries. It first creates the journal if necessary, and waits for as long as another operator holds
+    /// the lease. `nodes` may be a client of any journal on the nodes, and `env` must reach the nodes in the same way as that client.
     ///
     /// # Errors
-    /// When there is no quorum for some seconds, or the journal holds something else. The call is safe to repeat.
+    /// When there is no quorum for some seconds, or the journal holds data that is not this store's. The call is safe to repeat.
     pub async fn acquire(
         env: &Env,
         nodes: &Client,
@@ -46,7 +46,7 @@ impl Lease {
         let (client, grant) = claim(env, nodes, &mut reader, holder, name, duration).await?;
         let writer = Arc::new(Writer::new(env, client, holder, &grant, duration));
         let renewing = env.spawn(Arc::clone(&writer).keep_lease());
-        // The previous holder could still commit between the last read and the grant.
+        // Read again, because the previous holder may have committed between the last read and the grant.
         if let Err(error) = reader.refresh(STEP_DEADLINE).await {
             writer.release().await;
             return Err(error);
@@ -66,8 +66,8 @@ impl Lease {
         Ok(lease)
     }
 
-    /// A number above that of every earlier holder. It is at least the Unix time in milliseconds when the lease was taken, so it also
-    /// rises across a journal that was deleted or recovered.
+    /// Returns the holder's epoch, which is higher than that of every earlier holder. It is at least the Unix time in milliseconds at which
+    /// the lease was taken, so it rises even if the journal was deleted or recovered.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -86,11 +86,11 @@ impl Lease {
             .collect()
     }
 
-    /// Makes the changes atomically and durably. Concurrent calls are fine. If the future is dropped, the changes are made before those
-    /// of any later call, or never. The call waits while the nodes have no room.
+    /// Commits the changes atomically and durably. Concurrent calls are allowed. If the future is dropped, the changes are committed either
+    /// before those of any later call, or never. The call waits while the nodes have no space.
     ///
     /// # Errors
-    /// When the lease is lost. The changes may have been committed all the same.
+    /// When the lease is lost. The changes may still have been committed.
     ///
     /// # Panics
     /// When a key begins with `redoubt-store:`.
@@ -101,12 +101,13 @@ impl Lease {
         self.append(&changes).await
     }
 
-    /// Resolves, for good, once another operator has taken the lease, or it has run out and 5 s of further attempts have not renewed it.
+    /// Waits until the lease is permanently lost. That happens when another operator takes it, or when it has expired and 5 s of further
+    /// attempts have not renewed it.
     pub async fn lost(&self) -> StoreError {
         self.writer.lost().await
     }
 
-    /// Gives the lease back, within two seconds. If the nodes don't answer, it runs out instead.
+    /// Releases the lease, and returns within two seconds. If the nodes don't respond, the lease expires instead.
     pub async fn release(&self) {
         self.writer.release().await;
     }
@@ -124,7 +125,8 @@ impl Lease {
     }
 }
 
-/// Becomes the journal's writer. It reads before every claim: a claim on somebody else's journal would fence their master.
+/// Becomes the journal's writer. It reads the journal before every claim, to check that it is the store's: claiming the journal of a Redis
+/// instance would fence that instance's master.
 async fn claim(
     env: &Env,
     nodes: &Client,

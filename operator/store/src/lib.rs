@@ -42,7 +42,7 @@ pub enum StoreError {
     /// The nodes did not answer, or refused. A later call may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The journal belongs to someone else, and the store leaves it alone.
+    /// The journal holds data that no operator wrote. The store does not change it.
     #[error(
         "journal {JOURNAL} holds data that no operator wrote ({0}): move that data to a journal of another name, and delete this one"
     )]
@@ -50,7 +50,7 @@ pub enum StoreError {
     /// A later version wrote the store, in this format.
     #[error("journal {JOURNAL} has format {0}, which this version can't read: upgrade this program")]
     Format(String),
-    /// The lease has ended for good.
+    /// The lease has ended permanently.
     #[error("the operator's lease has ended: {0}")]
     Lost(String),
 }

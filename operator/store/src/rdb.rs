@@ -39,7 +39,7 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>
     file
 }
 
-/// Returns `None` unless the file is whole, and has only UTF-8 strings in database 0 that never expire.
+/// Decodes an RDB file. Returns `None` unless the file is complete, and all its keys are UTF-8 strings in database 0 without an expiry.
 pub(crate) fn decode(file: &[u8]) -> Option<Entries> {
     let (mut reader, mut entries) = (RdbReader::new(), Vec::new());
     reader.feed_items(file, |item| entries.push(entry(item))).ok()?;

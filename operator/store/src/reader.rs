@@ -16,7 +16,8 @@ const SERVER_BASE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub struct Reader {
     env: Env,
     nodes: Client,
-    /// Kept only after a success. A client stays with the first journal that it sees, which may have been replaced.
+    /// The client of the last read, if that read succeeded. A failure discards it, because a client stays bound to the first journal that
+    /// it sees, and that journal may have been replaced.
     client: Option<Client>,
     /// The journal that `image` comes from.
     cluster: Option<ClusterId>,
@@ -24,7 +25,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// `nodes` is a client of any journal of the nodes. Does no I/O.
+    /// Creates a reader without doing I/O. `nodes` may be a client of any journal on the nodes.
     pub fn new(env: &Env, nodes: &Client) -> Self {
         Reader {
             env: env.clone(),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 const RENEWALS_PER_LEASE: u32 = 4;
-/// The holder gives up one part in this many of each lease, in case its clock is slower than the leader's.
+/// The holder treats each lease as shorter by `1 / MARGIN_DIVISOR` of its duration, in case its clock is slower than the leader's.
 const MARGIN_DIVISOR: u32 = 10;
 /// The least time that one node gets to answer a renewal.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ pub(crate) struct Commit {
     pub(crate) done: oneshot::Sender<()>,
 }
 
-/// One epoch of the journal.
+/// The holder's state as the journal's writer, for one epoch.
 pub(crate) struct Writer {
     pub(crate) env: Env,
     pub(crate) client: Client,
@@ -85,7 +85,7 @@ impl Writer {
     }
 
     pub(crate) async fn release(&self) {
-        // The lease must be invalid here before another operator can have it.
+        // Invalidate the lease locally first, before another operator can take it.
         self.record(Err(StoreError::Lost("it was released".to_owned())));
         if let Err(error) = self.client.release(self.epoch, self.holder, RPC_DEADLINE).await {
             tracing::debug!("the lease was not given back: {error}");
@@ -137,7 +137,7 @@ impl Writer {
         }
     }
 
-    /// Runs `work` until the lease is lost. A failure of `work` loses it.
+    /// Runs `work` until the lease is lost. If `work` fails, the lease counts as lost.
     async fn until_lost(&self, work: impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>>) {
         tokio::select! {
             biased;

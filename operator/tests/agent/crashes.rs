@@ -1,4 +1,4 @@
-//! The agent dies, or can't use its directory.
+//! Tests an agent that dies, or that can't use its directory.
 
 use super::harness::*;
 use crate::lab::{PATIENCE, isolated, setting};
@@ -128,7 +128,7 @@ async fn design_1_a_program_never_runs_without_its_pid_file() {
     let _agent = host
         .start(&[&fake_etcd(&scratch, "touch ran; exec sleep 1000")])
         .await;
-    // A directory in the place of the file's draft makes the write fail.
+    // A directory at the path of the temporary pid file makes the write fail.
     fs::create_dir_all(host.file("member", "etcd.pid.new")).unwrap();
     host.perform(etcd("member")).await;
     host.ended("member", "etcd can't start: write").await;

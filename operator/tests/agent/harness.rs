@@ -1,4 +1,4 @@
-//! An agent, its client, and descriptions to give it.
+//! Test helpers: an agent, its client, and workload descriptions to send to it.
 
 use crate::lab::PATIENCE;
 use redoubt_agent::{AgentSite, Agents};
@@ -79,7 +79,7 @@ impl Host {
         self.attempt(&action).await.unwrap();
     }
 
-    /// The first answer that arrives. On a starved machine a single poll can time out.
+    /// Returns the workload's container from the first poll that succeeds. On an overloaded machine a single poll can time out.
     pub(super) async fn container(&self, name: &str) -> Option<Container> {
         let all = eventually("the agent's answer", PATIENCE, || self.site.observe()).await;
         all.into_iter()

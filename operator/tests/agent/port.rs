@@ -1,4 +1,4 @@
-//! Who may use the agent's port, and cells with TLS and a password.
+//! Tests access to the agent's port, and cells with TLS and a password.
 
 use super::harness::*;
 use crate::lab::{PATIENCE, isolated};

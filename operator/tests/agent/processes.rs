@@ -1,4 +1,4 @@
-//! What the agent does with processes while it runs.
+//! Tests how a running agent manages processes.
 
 use super::harness::*;
 use crate::lab::isolated;

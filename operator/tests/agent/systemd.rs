@@ -95,7 +95,7 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     assert_eq!(host.running("orders").await, first);
     assert_eq!(pids()[..2], first_pids[..2]);
 
-    // A directory in the way fails the pid file's write, as a full disk does.
+    // A directory at this path makes the write of the pid file fail, as a full disk would.
     let obstacle = format!("'{SCRATCH}/a{number}/workloads/orders/proxy.pid.new'");
     machine.run(&format!("mkdir {obstacle} && kill -9 {}", pids()[2]));
     host.ended("orders", "proxy was killed by signal 9").await;

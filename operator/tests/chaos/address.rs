@@ -1,4 +1,4 @@
-//! Finds out from the client's host when the virtual IPs answer from exactly the serving host.
+//! Measures, from the client's host, when the virtual IPs answer from the serving host and from no other.
 //!
 //! The client's neighbour cache has Linux's default settings, and is never flushed.
 
@@ -52,8 +52,8 @@ pub(super) async fn answers(reachable: &[Host]) -> Answer {
     panic!("the address does not answer from the serving host: {failure}");
 }
 
-/// Both addresses take a write, the client sends their packets to the serving host, and no other of the `reachable`
-/// hosts has them. A write alone would prove little, because a standby passes its clients on.
+/// Checks that both addresses accept a write, that the client sends their packets to the serving host, and that no other `reachable` host
+/// has them. A write alone would prove little, because a standby forwards its clients.
 pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> {
     for ip in VIRTUAL_IPS {
         let write = async { connect(ip).await?.set::<_, _, ()>("probe", ip).await };
@@ -80,7 +80,7 @@ pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> 
     Ok(Answer { host, at, takeover })
 }
 
-/// How long the address took to answer, by the moment that is counted from.
+/// The delays until the address answered, grouped by the event from which they are measured.
 #[derive(Default)]
 pub(super) struct Delays(std::collections::BTreeMap<&'static str, Vec<Duration>>);
 

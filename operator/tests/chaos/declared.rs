@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
-/// Which host does what.
+/// The hosts' current roles.
 #[derive(Debug)]
 pub(super) struct Roles {
     pub(super) cells: Vec<Host>,

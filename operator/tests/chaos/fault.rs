@@ -40,7 +40,8 @@ use Fault::{CutLink, Freeze, Hang, Kill, Pause, PowerOff, Silence, Suspend, Unpl
 /// One fault, or two in about half of the rounds.
 pub(super) fn choose(dice: &mut Dice, roles: &Roles) -> Vec<Fault> {
     let (first, second) = (Fault::random(dice, roles), Fault::random(dice, roles));
-    // A second fault could make that cell the master, which the operator never restarts as hung.
+    // A hung replay is never combined with a second fault. That fault could make its cell the master, and the operator never restarts a
+    // master because its replay hangs.
     let hangs_replay = [first, second]
         .iter()
         .any(|fault| matches!(fault, Hang(_, Part::Cell("replay"))));
@@ -58,8 +59,8 @@ pub(super) fn reachable(faults: &[Fault]) -> Vec<Host> {
         .collect()
 }
 
-/// Whether the address must answer before anything is mended. That takes a quorum and a whole cell on the client's
-/// side. It also takes the agent of each cell that may serve, because only an agent can add the address.
+/// Whether the address must answer while the faults last. That requires a quorum and a complete cell that the client can reach. It also
+/// requires the agent of each cell that may serve, because only an agent can add the address.
 pub(super) fn allow_service(faults: &[Fault], roles: &Roles) -> bool {
     let works = |host, part| !faults.iter().any(|fault| fault.disables(host, part));
     let nodes = NODES
@@ -80,7 +81,7 @@ impl Fault {
         let process = Part::Cell(dice.pick(&CELL_PROCESSES));
         let (node, node_host) = dice.pick(&NODES);
         match dice.roll(13) {
-            // The master's replay feeds no server. The operator notices that it hangs only once the cell stands by.
+            // Don't hang the master's replay. It feeds no server, so the operator would notice the hang only once the cell is a standby.
             0..4 if (cell, process) == (roles.master, Part::Cell("replay")) => {
                 dice.pick(&[Kill, Pause])(cell, process)
             }
@@ -93,7 +94,7 @@ impl Fault {
         }
     }
 
-    /// The host that it strikes, and the process if it strikes only one.
+    /// Returns the affected host, and the affected process if there is only one.
     fn target(self) -> (Option<Host>, Option<Part>) {
         match self {
             Kill(host, part) | Pause(host, part) | Hang(host, part) => (Some(host), Some(part)),

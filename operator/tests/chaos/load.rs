@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
-/// After this wait, a client connects again.
+/// A client reconnects if it gets no reply within this time.
 const REPLY_WAIT: Duration = Duration::from_secs(2);
 
-/// Each address, which also names its list, with the acknowledged numbers.
+/// The acknowledged numbers for each address. The address is also the key of its list.
 pub(super) struct Load([(&'static str, watch::Receiver<Vec<u64>>); 2]);
 
 impl Load {
@@ -42,8 +42,8 @@ impl Load {
         }
     }
 
-    /// The first reply through the address has every acknowledged number once and in order. Each cell's server comes
-    /// to hold the same.
+    /// Asserts that the first reply through each address has every acknowledged number once and in order, and that each cell's server
+    /// eventually holds the same list.
     pub(super) async fn assert_kept(&self, cells: &[Host]) {
         for (ip, acknowledged) in &self.0 {
             let acknowledged = acknowledged.borrow().clone();
@@ -82,7 +82,7 @@ async fn begins_with(cell: Host, key: &str, list: &[u64]) -> Result<(), Box<dyn 
     }
 }
 
-/// Sends each number once. One that gets no reply may or may not be in the list.
+/// Sends each number once. A number that gets no reply may or may not be in the list.
 async fn write(ip: &'static str, acknowledged: watch::Sender<Vec<u64>>) {
     let mut numbers = 1u64..;
     loop {

@@ -1,4 +1,4 @@
-//! What runs in the lab, and how a fault is caused and mended there.
+//! Starts the services in the lab, and causes and repairs faults there.
 
 use super::fault::{Fault, Part};
 use crate::lab::{A1, A2, A3, B2, B3, HOSTS, Host, Lab, Process, clusters};

@@ -41,7 +41,7 @@ impl FakeHost {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap();
-        // A host that refuses keeps its port, so that nobody else answers there.
+        // A host that refuses connections keeps its port bound, so that no other process can listen there.
         let listener = match behaviour {
             Behaviour::Refuses => Err(socket),
             _ => Ok(socket.listen(128).unwrap()),

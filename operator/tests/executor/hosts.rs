@@ -21,7 +21,7 @@ async fn design_4_bad_hosts_stall_a_naive_executor_but_not_this_one() {
         let _ = tokio::time::timeout(flags.command_timeout, host.ping(None)).await;
         waited
     };
-    // Tokio's budget would let the healthy host enter the queue early.
+    // Disable Tokio's cooperative budget, which would let the healthy host enter the queue ahead of the bad ones.
     let all = join_all(bad.iter().chain([&healthy]).map(&naive));
     let waited = tokio::task::unconstrained(all).await.pop().unwrap();
     assert!(
@@ -92,7 +92,7 @@ async fn design_4_each_weight_has_its_own_limited_pool() {
     critical().await.unwrap();
     assert_eq!(host.accepted(), 9);
 
-    // A failed poll spares the next failover a dead connection.
+    // A failed poll closes the idle connections of all weights, so the next failover does not try a dead one.
     let broken = |_| async { Err::<((), _), _>(Failure::Transient("reset".into())) };
     executor
         .run_pooled(host.command(Weight::Low).once(), &pool, broken)

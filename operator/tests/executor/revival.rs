@@ -12,7 +12,7 @@ const PHASES: [&str; 3] = ["without bad hosts", "as they appear", "once they are
 #[tokio::test]
 async fn design_4_the_operator_revives_a_server_beside_bad_hosts() {
     let Some(lab) = Lab::enter() else { return };
-    // The agent must not get ahead of a slow operator.
+    // The agent must not restart the server by itself, even if the operator is slow.
     lab.start_agent(A1, &["--restart-after=1h"]).await;
     lab.write_members(&[("journal-1", A1)]);
     // Each phase has its own instance, so no back-off after repeated deaths adds to a delay.

@@ -97,7 +97,7 @@ impl Client {
         Ok(addresses)
     }
 
-    /// Waits for the end of a workload's resource, and checks that its objects went before it.
+    /// Waits until a workload's resource is gone, and checks that its objects were deleted first.
     pub(super) async fn assert_removed(&self, workload: &str) {
         self.until_gone(&format!("redoubtworkloads/{workload}")).await;
         let has_none = |list: &Value| {

@@ -1,7 +1,7 @@
 //! One cluster: etcd, the API server, the controller manager and the kubelet.
 //!
-//! Cluster N has its control plane at 10.78.N.1, and its Pods after that. The operator and kubectl reach the API server through a gate,
-//! which a test can close. The others connect directly.
+//! Cluster N has its control plane at 10.78.N.1, and its Pods at the following addresses. The operator and kubectl reach the API server
+//! through a gate, which is a relay that a test can close. All other clients connect directly.
 
 use super::client::Client;
 use super::kubelet::{Kubelet, Node};
@@ -15,7 +15,7 @@ use tokio::process::Child;
 pub(super) const GATE_PORT: u16 = 6443;
 const DIRECT_PORT: u16 = 6444;
 const ADMIN_TOKEN: &str = "admin";
-/// Without heartbeats from the kubelet, the controllers of nodes would evict every Pod.
+/// The controllers to run. The node controllers are left out: the test's kubelet sends no heartbeats, so they would evict every Pod.
 const CONTROLLERS: &str = "statefulset-controller,deployment-controller,replicaset-controller,job-controller,\
     disruption-controller,endpointslice-controller,garbage-collector-controller,serviceaccount-controller,\
     persistentvolumeclaim-protection-controller";

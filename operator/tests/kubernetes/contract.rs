@@ -12,9 +12,9 @@ use redoubt_workload::{Action, Container, Deployed, Site, Status, Token};
 use serde_json::{Value, from_value, json};
 use std::sync::Arc;
 
-/// It has what a shell, the kubelet or redis.conf could misread.
+/// A password with characters that a shell, the kubelet or redis.conf could misread.
 const PASSWORD: &str = r#"a "b" \n $(POD) 'c"#;
-/// Epochs follow the time in milliseconds.
+/// A realistic epoch: epochs are Unix times in milliseconds.
 const EPOCH: u64 = 1_800_000_000_000;
 
 #[tokio::test]
@@ -327,7 +327,7 @@ impl Test {
 
     async fn a_delayed_apply_does_not_undo_a_removal(&self) {
         let admin = &self.cluster.admin;
-        // No controller runs. The finalizer keeps the work for the next one.
+        // No controller is running. The finalizer keeps the resource until the next controller has cleaned up.
         self.perform(51, remove("cache")).await.unwrap();
         assert!(self.observe().await[0].removing);
         let controller = control(&self.site);
@@ -336,7 +336,7 @@ impl Test {
         self.perform(51, remove("cache")).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
 
-        // This is the only request of an Apply that has no precondition.
+        // Imitate a delayed Apply that creates its placeholder. That is the only request of an Apply that has no precondition.
         let placeholder = json!({ "apiVersion": "redoubt.io/v1", "kind": "RedoubtWorkload", "metadata": { "name": "cache" } });
         admin.post("redoubtworkloads", placeholder).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
@@ -358,7 +358,7 @@ impl Test {
             .await
     }
 
-    /// The first answer. An observation has one try, which may time out on a starved machine.
+    /// Returns the first observation that succeeds. Each has one try, which may time out on an overloaded machine.
     async fn observe(&self) -> Vec<Deployed> {
         eventually("an observation", PATIENCE, || self.site.observe()).await
     }

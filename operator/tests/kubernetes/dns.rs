@@ -12,14 +12,14 @@ pub(super) const SHORT_CACHE: Duration = Duration::from_secs(2);
 const HEADER_BYTES: usize = 12;
 const TYPE_A: [u8; 2] = [0, 1];
 
-/// Each test has its own process.
+/// The DNS records. They can be global, because each test has its own process.
 static ZONE: Mutex<Zone> = Mutex::new(Zone {
     addresses: BTreeMap::new(),
     cache: SHORT_CACHE,
 });
 
 struct Zone {
-    /// Each name's addresses, and when the cache begins to give them.
+    /// The addresses of each name, each with the time from which the cache returns it.
     addresses: BTreeMap<String, Vec<(Instant, Ipv4Addr)>>,
     cache: Duration,
 }

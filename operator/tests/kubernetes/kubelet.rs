@@ -18,7 +18,7 @@ pub(super) struct Node {
     pub(super) number: u8,
 }
 
-/// Its methods name a Pod by the beginning of its name.
+/// A handle of the kubelet. Its methods select a Pod by a prefix of its name.
 pub(super) struct Kubelet(Arc<Mutex<Pods>>);
 
 struct Pods {
@@ -83,7 +83,7 @@ impl Pods {
         self.by_uid
             .retain(|uid, _| each(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
         for object in each(&list["items"]) {
-            // The next round tries again. Objects come and go, so a missing or changed one is no news.
+            // The next round tries again. Objects come and go, so a missing or changed object is not worth logging.
             if let Err((code, message)) = self.sync_pod(object).await
                 && ![0, 404, 409].contains(&code)
             {

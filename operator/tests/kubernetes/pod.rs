@@ -19,7 +19,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 
-/// Shorter than any Pod asks for, so that a test need not wait long for a hung one.
+/// The grace period for termination. It is shorter than any Pod asks for, so that a test need not wait long for a hung Pod.
 const GRACE: Duration = Duration::from_secs(3);
 /// Builds a root in the current directory.
 const IMAGE: &str = r#"
@@ -182,7 +182,7 @@ impl Pod {
 }
 
 impl Drop for Pod {
-    /// The address of a Pod that is gone does not even refuse connections.
+    /// Takes the Pod off the network. Connections to the address of a deleted Pod time out, and are not refused.
     fn drop(&mut self) {
         self.lose();
     }

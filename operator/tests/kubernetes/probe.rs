@@ -8,16 +8,16 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-/// Ends with its handle. A container that starts again gets new probes.
+/// A running probe. It stops when this handle is dropped. A container that restarts gets new probes.
 pub(super) struct Probe(watch::Receiver<bool>);
 
 impl Probe {
-    /// Fails until it has passed.
+    /// Starts the readiness probe, which counts as failing at first.
     pub(super) fn readiness(ip: &str, container: &Value) -> Probe {
         Probe::start(ip, container, "readinessProbe", false)
     }
 
-    /// Passes until it has failed.
+    /// Starts the liveness probe, which counts as passing at first.
     pub(super) fn liveness(ip: &str, container: &Value) -> Probe {
         Probe::start(ip, container, "livenessProbe", true)
     }

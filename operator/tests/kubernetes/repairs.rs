@@ -25,7 +25,7 @@ async fn an_upgrade_repairs_nodes_without_a_quorum_and_never_bootstraps_twice() 
     release.rolled_out("redoubt-journal").await;
     let cluster = release.redoubt("bootstrap").await.unwrap();
 
-    // All nodes restart at once, with a flag that ends them.
+    // All nodes restart at once, with a flag that makes them exit.
     helm("--set journal.args={--no-such-flag}").await;
     let has_update = |set: &Value| set["status"]["currentRevision"] != set["status"]["updateRevision"];
     admin

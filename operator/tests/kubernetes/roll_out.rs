@@ -125,7 +125,7 @@ fn declaration(dns_cache_seconds: u64, settings: &[(&str, &str)]) -> String {
     )
 }
 
-/// Waits until both of the operator's Pods have a probe with this ending, and the operator has nothing left to do.
+/// Waits until the readiness path of both Pods of `orders` ends with `probe`, and the operator has nothing left to do.
 async fn operator_settles(release: &Release, probe: &str) {
     let is_new = |pod: &Value| {
         let path = &pod["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"];

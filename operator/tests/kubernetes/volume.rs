@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 
-/// Creates or updates a volume, and returns its directory. The data of a claim goes by its UID, so a new claim is empty.
+/// Creates or updates a volume, and returns its directory. A claim's directory is named after its UID, so a new claim is empty.
 pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<PathBuf> {
     let mut id = format!("{}-{}", text(&pod["metadata"]["uid"]), text(&volume["name"]));
     let mut files: Vec<(String, Vec<u8>)> = Vec::new();

@@ -150,8 +150,8 @@ impl Host {
         self.signal_all(Signal::CONT);
     }
 
-    /// Cuts its power: no peer is told, and its processes and virtual IPs are gone. To boot it, `heal` it and start
-    /// its agent.
+    /// Simulates a power cut: its processes and virtual IPs disappear, and no peer is notified. To boot the host, `heal` it and start its
+    /// agent.
     pub(crate) fn kill(self) {
         self.cut_off();
         self.freeze();
@@ -165,7 +165,7 @@ impl Host {
         }
     }
 
-    /// Repeats until it finds no new process, because one may fork before its signal arrives.
+    /// Signals all processes of the host. It repeats until it finds no new process, because a process may fork before its signal arrives.
     fn signal_all(self, signal: Signal) {
         let mut signalled = Vec::new();
         loop {

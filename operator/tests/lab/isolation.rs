@@ -11,8 +11,8 @@ const INIT: &str =
     r#"set -e; PATH=$PATH:/usr/sbin; mount -t tmpfs tmpfs /run; ip link set lo up; "$0" "$@"; exit"#;
 const LOG_LINES: usize = 25;
 
-/// Runs the calling test again, with only a loopback interface. Returns a scratch directory in that run, and `None`
-/// after it. Call it first, on the test's own thread.
+/// Runs the calling test again, with only a loopback interface. Returns a scratch directory in that inner run. The outer run gets `None`
+/// once the inner run has ended. Call it first, on the test's own thread.
 pub(crate) fn isolated() -> Option<PathBuf> {
     if let Some(dir) = env::var_os(SCRATCH).map(PathBuf::from) {
         fs::write(dir.join("entered"), "").unwrap();

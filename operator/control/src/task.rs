@@ -28,12 +28,12 @@ pub(crate) enum Task {
         incarnation: String,
         cause: Cause,
     },
-    /// Replaces a master that has failed, or names the first one.
+    /// Replaces a failed master, or chooses the first master.
     Failover {
         from: Option<Target>,
         to: Target,
     },
-    /// Replaces a master that is well, without losing a write.
+    /// Replaces a healthy master, without losing a write.
     Handover {
         from: Target,
         to: Target,
@@ -59,7 +59,7 @@ pub(crate) enum Task {
     Thaw {
         server: Target,
     },
-    /// Deletes the journal that `base` covers, if any, and the record.
+    /// Deletes the instance's record, and its journal if `base` covers one.
     Delete {
         base: Option<LastBase>,
     },
@@ -79,7 +79,7 @@ pub(crate) struct Target {
     pub(crate) site: String,
     pub(crate) container: String,
     pub(crate) address: Option<String>,
-    /// A plain server's process. A task leaves any other process at that address alone.
+    /// The run ID of a plain server. A task does not touch any other process at the same address.
     pub(crate) run_id: Option<String>,
 }
 
@@ -106,7 +106,7 @@ pub(crate) enum Effect {
     Deleted,
 }
 
-/// What a task must have to itself.
+/// A resource that a task needs exclusively.
 #[derive(PartialEq, Eq)]
 enum Claim<'a> {
     Site(&'a str),
@@ -115,7 +115,7 @@ enum Claim<'a> {
 }
 
 impl Task {
-    /// Its kind in events.
+    /// Returns the name of the task's kind, as events show it.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Task::CreateJournal => "create-journal",
@@ -133,7 +133,8 @@ impl Task {
         }
     }
 
-    /// Whether it gives up a copy or interrupts clients without need. Such a task begins only while no other runs.
+    /// Whether the task gives up a copy or interrupts clients although no failure forces it to. Such a task begins only while no other task
+    /// runs.
     pub(crate) fn is_voluntary(&self) -> bool {
         matches!(
             self,
@@ -149,7 +150,8 @@ impl Task {
         )
     }
 
-    /// Whether it must wait for the end of `running`. Repairs on different sites don't, so a hung host delays no other.
+    /// Whether this task must wait until `running` has ended. Repairs on different sites don't wait for each other, so a hung host delays
+    /// no other host.
     pub(crate) fn waits_for(&self, running: &Task) -> bool {
         match (self, running) {
             // The record's master is about to change.
@@ -182,7 +184,7 @@ impl Task {
         }
     }
 
-    /// Whether carrying it out can do no harm, however old the decision is: it takes nothing away, or has taken effect already.
+    /// Whether the task is safe to run, however long ago it was planned. That is so if it takes nothing away, or has already taken effect.
     pub(crate) fn is_harmless(&self, observed: &Observed) -> bool {
         let state = |site| observed.sites.get(site).map(|site| &site.state);
         match self {

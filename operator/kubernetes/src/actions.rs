@@ -1,8 +1,8 @@
 //! Carries out actions, so that a delayed request never undoes a later one.
 //!
-//! An action reads the resource, checks its token, and writes with the resource version as a precondition. That fails for a creation,
-//! which has no precondition and may arrive after a later removal. So a creation only makes a *placeholder*, a resource without a spec,
-//! which runs nothing. A removal leaves its token in a ConfigMap. The two take their steps in opposite orders:
+//! An action reads the resource, checks its token, and writes with the resource version as a precondition. This does not protect a
+//! creation, which has no precondition and may arrive after a later removal. So a creation only makes a *placeholder*: a resource without a
+//! spec, which runs nothing. A removal stores its token in a ConfigMap. Apply and Remove take their steps in opposite orders:
 //!
 //! ```text
 //! Apply:   read the resource, or create a placeholder ─▶ check the ConfigMap ─▶ write the spec
@@ -17,9 +17,10 @@ use crate::{KubernetesSite, objects, pod, report};
 use redoubt_workload::{Action, Token, check_name};
 use serde_json::{Value, json};
 
-/// The ConfigMap with the [`Removals`]. It is installed with the operator's rights, so the operator needs none on other ConfigMaps.
+/// The ConfigMap that holds the [`Removals`]. It is installed together with the operator's permissions, so the operator needs no access to
+/// other ConfigMaps.
 const REMOVALS: &str = "redoubt-removals";
-/// Its key, which is the version of the format.
+/// The key in that ConfigMap. It is also the version of the format.
 const REMOVALS_KEY: &str = "v1";
 
 pub(crate) async fn perform(
@@ -42,7 +43,7 @@ pub(crate) async fn perform(
     // This also refuses a workload for which the controller could make no Pod.
     let template = pod::template(&site.config, &spec)?;
     if resource.is_null() {
-        // This early check only saves a needless placeholder.
+        // This early check only avoids creating a needless placeholder.
         removals(&api).await?.1.check(name, token)?;
         let placeholder = objects::blank(ObjectKind::Workload, name);
         resource = api.create(ObjectKind::Workload, &placeholder).await?;
@@ -61,7 +62,7 @@ pub(crate) async fn perform(
             let pod = pod.ok_or_else(|| Error::Refused(format!("{name} has no container {container}")))?;
             restart(&api, name, &pod, incarnation, &template).await
         }
-        // Revive has nothing to add: the kubelet starts ended processes, and no request makes it hurry.
+        // Revive needs no further step: the kubelet restarts ended processes, and no request can speed that up.
         _ => Ok(()),
     }
 }
@@ -77,7 +78,8 @@ async fn restart(
     let Some(pod) = pod.filter(|pod| report::incarnation(pod) == incarnation && !is_deleted(pod)) else {
         return Ok(());
     };
-    // The new Pod comes from the template that Kubernetes has seen. An older one would need a second restart.
+    // Wait until Kubernetes has seen the current template. Otherwise the new Pod would come from an older template and need a second
+    // restart.
     let set = api
         .get(ObjectKind::StatefulSet, workload)
         .await?
@@ -106,7 +108,7 @@ async fn remove(site: &KubernetesSite, api: &Api, token: Token, name: &str) -> R
     api.delete(ObjectKind::Workload, &resource).await
 }
 
-/// The ConfigMap, and what it holds.
+/// Returns the ConfigMap and the removals that it holds.
 async fn removals(api: &Api) -> Result<(Value, Removals), Error> {
     let Some(map) = api.get(ObjectKind::ConfigMap, REMOVALS).await? else {
         return Err(Error::Refused(format!(

@@ -17,7 +17,7 @@ pub(crate) const MANAGER: &str = "redoubt-operator";
 /// A connection that is silent for this long is closed.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The kinds of objects that the operator uses. packaging/kubernetes/rbac.yaml has its rights on each.
+/// The kinds of objects that the operator uses. packaging/kubernetes/rbac.yaml lists its permissions for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ObjectKind {
     Workload,
@@ -90,7 +90,7 @@ impl From<kube::core::request::Error> for Error {
 pub(crate) struct Api(Client);
 
 impl Api {
-    /// Reads the credentials. The first request connects.
+    /// Reads the credentials and creates a client. The client connects at its first request.
     pub(crate) async fn open(config: &KubernetesConfig) -> Result<Api, Error> {
         let (config, runtime) = (config.clone(), tokio::runtime::Handle::current());
         #[expect(
@@ -147,7 +147,8 @@ impl Api {
         replaced(object, self.0.request(request).await)
     }
 
-    /// Server-side apply. It takes back the fields that others have changed. A resource version in `object` is a precondition.
+    /// Writes `object` with server-side apply, which overwrites changes that others have made to its fields. A resource version in `object`
+    /// is a precondition.
     pub(crate) async fn apply(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
         let params = PatchParams::apply(MANAGER).force();
         let request = self
@@ -208,8 +209,8 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
     Ok(Client::try_from(config)?)
 }
 
-/// Silences kube's own log, which has an error for every failed request: ten a second while an API server is away. The caller gets
-/// the same errors, and logs them once.
+/// Runs `requests` without kube's own log. That log has an error for every failed request: ten a second while an API server is unreachable.
+/// The caller gets the same errors, and logs them once.
 pub(crate) fn quietly<F: Future>(requests: F) -> impl Future<Output = F::Output> {
     requests.with_subscriber(tracing::Dispatch::none())
 }
@@ -234,12 +235,12 @@ fn replaced(object: &Value, answer: kube::Result<Value>) -> Result<(), Error> {
         .ok_or_else(|| Error::Conflict(format!("{} was deleted", name_of(object))))
 }
 
-/// A string, which Kubernetes omits if it is empty.
+/// Returns a string field, or an empty string if it is missing. Kubernetes omits empty strings.
 pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// A list, which Kubernetes omits if it is empty.
+/// Iterates over a list field, which may be missing. Kubernetes omits empty lists.
 pub(crate) fn each(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }

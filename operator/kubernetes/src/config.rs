@@ -8,9 +8,9 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct KubernetesConfig {
-    /// Without this file, the operator uses the service account of its own Pod and nothing else.
+    /// The path of a kubeconfig file. Without it, the operator uses only the service account of its own Pod.
     pub kubeconfig: Option<PathBuf>,
-    /// A context of `kubeconfig`, instead of its current one.
+    /// The context of `kubeconfig` to use instead of the file's current context.
     pub context: Option<String>,
     /// The namespace of all objects.
     pub namespace: String,
@@ -44,10 +44,10 @@ pub struct KubernetesConfig {
     /// The names of that Secret's keys.
     #[serde(default)]
     pub tls_keys: TlsKeys,
-    /// The cluster's DNS domain. With it, cells advertise their DNS names. A certificate can list those, unlike Pod IPs, so cells with a
-    /// `tls_secret` then use TLS between each other too.
+    /// The cluster's DNS domain. If it is set, cells advertise their DNS names instead of their Pod IPs. A certificate can list DNS names
+    /// but not Pod IPs, so cells with a `tls_secret` then also use TLS between each other.
     pub peer_domain: Option<String>,
-    /// How long DNS caches may keep a Pod's former address, if not 30 s. It matters only with `peer_domain`.
+    /// How long DNS caches may keep a Pod's former address. The default is 30 s. It matters only with `peer_domain`.
     pub dns_cache_seconds: Option<u32>,
     /// Whether a Pod's first address is an IPv6 one.
     #[serde(default)]

@@ -1,7 +1,7 @@
 //! Decides when to reconcile: after an action, after a change that a watch reports, after a failure, and every few minutes.
 //!
-//! A watch only says where to look. Its objects are never used, so a late or broken watch can delay a repair but can't cause a wrong one.
-//! Watches never finish, so they are the only requests that do not go through the executor.
+//! A watch event only names the workload to reconcile. The event's object is never used, so a late or broken watch can delay a repair but
+//! can't cause a wrong repair. Watches never finish, so they are the only requests that do not go through the executor.
 
 use crate::KubernetesSite;
 use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, quietly};
@@ -27,18 +27,18 @@ const WATCHED: [ObjectKind; 6] = [
     ObjectKind::Pod,
     ObjectKind::Claim,
 ];
-/// The pause between two reconciliations of a workload, in which a burst of changes becomes one.
+/// The pause between two reconciliations of a workload. The next reconciliation handles all changes from this pause together.
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
-/// The pause after a failure. For a workload it doubles, up to the maximum.
+/// The pause after a failure. When a workload keeps failing, its pause doubles up to `RETRY_PAUSE_MAX`.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 const SWEEP_PAUSE: Duration = Duration::from_secs(300);
-/// The time for a reconciliation's dozen requests, beyond the executor's timeout.
+/// The time that a reconciliation gets in addition to the executor's timeout, because it makes about a dozen requests.
 const RECONCILE_TIME: Duration = Duration::from_secs(5);
-/// After this many failures in a row, a watch begins anew with fresh credentials.
+/// After this many failures in a row, a watch restarts with freshly read credentials.
 const WATCH_FAILURES_MAX: u32 = 120;
 
-/// The workloads that need work, each with whether it has changed since its reconciliation last began.
+/// The workloads that need a reconciliation. Each has a flag that says whether it has changed since its latest reconciliation began.
 #[derive(Default)]
 pub(crate) struct Backlog(watch::Sender<BTreeMap<String, bool>>);
 
@@ -67,7 +67,7 @@ impl Backlog {
     }
 }
 
-/// Never returns.
+/// Runs the watches, the sweeps and the reconciliations. Never returns.
 pub(crate) async fn run(site: &KubernetesSite) {
     // Another operator may have acted until now.
     site.observer.invalidate();
@@ -148,7 +148,7 @@ async fn sweep(site: &KubernetesSite, api: Api) -> Result<(), Error> {
 
 async fn keep_watching(site: &KubernetesSite, kind: ObjectKind, relisted: &Notify) {
     loop {
-        // Every observation reports credentials that can't be loaded.
+        // Ignore the error: if the credentials can't be loaded, every observation reports that.
         if let Ok(api) = Api::open(&site.config).await {
             follow_watch(site, &api, kind, relisted).await;
         }
@@ -169,7 +169,7 @@ async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relist
     {
         match event {
             Ok(Event::Init | Event::InitApply(_)) => {}
-            // A list does not show what was deleted before it, so any workload may need a repair.
+            // The watch has listed all objects again. A list does not show earlier deletions, so any workload may need a repair.
             Ok(Event::InitDone) => {
                 failures = 0;
                 relisted.notify_one();

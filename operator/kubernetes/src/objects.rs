@@ -1,4 +1,4 @@
-//! The objects that follow from a custom resource.
+//! Builds the Kubernetes objects that a custom resource requires.
 
 use crate::api::{Error, MANAGER, ObjectKind, each, name_of};
 use crate::resource::Spec;
@@ -43,7 +43,7 @@ impl Part {
         }
     }
 
-    /// What to apply over the `live` object.
+    /// Returns the desired object, to be applied over the `live` object.
     pub(crate) fn wanted(
         self,
         config: &KubernetesConfig,
@@ -64,7 +64,7 @@ impl Part {
             object["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
         object["metadata"]["labels"] = labels(workload);
-        // Kubernetes collects an object that a delayed request creates after its owner is gone.
+        // If a delayed request creates the object after its owner is gone, this reference makes Kubernetes garbage-collect it.
         object["metadata"]["ownerReferences"] = json!([{
             "apiVersion": resource["apiVersion"],
             "kind": resource["kind"],
@@ -84,7 +84,7 @@ impl Part {
                 let mut service =
                     json!({ "type": config.service_type, "selector": selector, "ports": ports });
                 if !spec.is_plain() && spec.workload.containers == 1 {
-                    // Clients here have no other cell, and this one passes them on while its server loads.
+                    // Clients in this cluster have no other cell, and this cell forwards them while its server loads.
                     service["publishNotReadyAddresses"] = true.into();
                 }
                 service
@@ -100,7 +100,7 @@ impl Part {
                 "serviceName": Self::HeadlessService.name(workload),
                 "replicas": spec.workload.containers,
                 "podManagementPolicy": "Parallel",
-                // The operator orders the restarts, since it knows which Pod is the master.
+                // The operator decides the order of restarts, since it knows which Pod is the master.
                 "updateStrategy": { "type": "OnDelete" },
                 "selector": { "matchLabels": selector },
                 "template": pod::template(config, spec)?,
@@ -126,7 +126,7 @@ fn claim(config: &KubernetesConfig) -> Value {
     json!({ "metadata": { "name": DATA_VOLUME }, "spec": spec })
 }
 
-/// Whether a volume claim is that of a container beyond the workload's count.
+/// Whether a volume claim belongs to a container beyond the workload's number of containers.
 pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
     let ordinal = name_of(claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
     ordinal
@@ -134,7 +134,8 @@ pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
         .is_some_and(|n| n >= spec.workload.containers)
 }
 
-/// Whether the operator made an object for this resource. One of the two marks is enough, so that the other can be repaired.
+/// Whether the operator made `object` for this resource. Either the label or the owner reference is enough, so that the operator can repair
+/// the other.
 pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
     object["metadata"]["labels"][WORKLOAD_LABEL] == name_of(resource)
         || each(&object["metadata"]["ownerReferences"])

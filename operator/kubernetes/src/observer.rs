@@ -1,8 +1,8 @@
 //! Lists the workloads with few requests.
 //!
-//! The resources are small, and are read once a second. That also shows whether the API server is there. The Pods are large, and are read
-//! when a resource has changed, which the controller's status ensures for every change of a Pod that matters. They are also read every
-//! few seconds, in case no controller runs.
+//! The resources are small, and are read once a second. That also shows whether the API server is reachable. The Pods are large, so they
+//! are read when a resource has changed. The controller updates the resource's status after every relevant change of a Pod. The Pods are
+//! also read every few seconds, in case no controller runs.
 
 use crate::api::{Api, Error, ObjectKind};
 use crate::objects::WORKLOAD_LABEL;

@@ -16,7 +16,7 @@ const USER: u32 = 10001;
 const DATA_DIR: &str = "/var/lib/redoubt";
 const TLS_DIR: &str = "/etc/redoubt/tls";
 const SECRET_DIR: &str = "/etc/redoubt/secret";
-/// The lifetime of an answer in the usual configuration of CoreDNS.
+/// The TTL of a DNS answer in the usual configuration of CoreDNS.
 const DNS_CACHE_SECONDS: u32 = 30;
 
 /// Starts the server `$0` with the password in the file `$1`, if that exists. The other arguments are lines of its configuration. The
@@ -31,7 +31,7 @@ if [ -e "$file" ]; then
 fi
 exec "$0" /run/redoubt/server.conf"#;
 
-/// Identifies a template, and the Pods that were made from it.
+/// Returns the checksum that identifies a template and the Pods that were made from it.
 pub(crate) fn revision(pod_or_template: &Value) -> &str {
     text(&pod_or_template["metadata"]["annotations"][REVISION])
 }
@@ -45,7 +45,8 @@ pub(crate) fn template(config: &KubernetesConfig, spec: &Spec) -> Result<Value, 
     pod.server.check_config().map_err(Error::Refused)?;
     let mut body = json!({
         "automountServiceAccountToken": false,
-        // The variables of a Service named `redoubt-...` could pass for settings.
+        // Kubernetes sets environment variables for each Service. For a Service named `redoubt-...`, the programs could mistake them for
+        // settings.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": 60,
         "securityContext": {
@@ -63,7 +64,7 @@ pub(crate) fn template(config: &KubernetesConfig, spec: &Spec) -> Result<Value, 
     });
     if let Kind::Cell(cell) = &spec.workload.kind {
         let ports = Ports::beginning_at(cell.server.port);
-        // Sidecars end after the proxy, the last one first. So the server is there until the proxy has sent all replies.
+        // Kubernetes stops the sidecars after the proxy, in reverse order. So the server runs until the proxy has sent all replies.
         let mut sidecars = [pod.replay(cell, &ports)?, pod.cell_server(&ports)];
         for sidecar in &mut sidecars {
             sidecar["restartPolicy"] = json!("Always");
@@ -141,7 +142,8 @@ impl Pod<'_> {
             Some(_) => self.config.dns_cache_seconds.unwrap_or(DNS_CACHE_SECONDS),
             None => 0,
         };
-        // There is no liveness probe: the operator restarts what hangs. An image of an earlier release lacks the route `/caught-up`.
+        // There is no liveness probe, because the operator restarts hung containers. The probe uses a query on `/ready`, because an image
+        // of an earlier release lacks the route `/caught-up`.
         proxy["readinessProbe"] = json!({
             "httpGet": { "path": format!("/ready?caught-up&after={after}s"), "port": "metrics" },
             "periodSeconds": 2,
@@ -168,7 +170,7 @@ impl Pod<'_> {
             .as_array_mut()
             .filter(|_| self.server.secret.is_some())
         {
-            // An image of an earlier release ignores the variable, but would refuse the flag.
+            // Use a variable: an image of an earlier release ignores it, but would refuse the flag.
             variables
                 .push(json!({ "name": "REDOUBT_REPLAY_LISTEN_PASSWORD_FILE", "value": password_file() }));
         }
@@ -211,7 +213,7 @@ impl Pod<'_> {
             settings
                 .iter()
                 .filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
-                    // Of the flags that a description can use, only this one takes no value.
+                    // This is the only flag without a value that a description can use.
                     ("proxy-protocol", "true") => Some(format!("--{key}")),
                     ("proxy-protocol", "false") => None,
                     _ => Some(literal(&format!("--{key}={value}"))),
@@ -249,7 +251,8 @@ impl Pod<'_> {
         server
     }
 
-    /// The server's container. The last line wins, so the user's lines can change the one default before them.
+    /// Returns the server's container. In redis.conf the last line wins, so the user's lines can override only the single default that
+    /// precedes them.
     fn stock_server(&self, lines: &[&str]) -> Value {
         let mut command = ["sh", "-ec", START_SERVER, self.server_command()]
             .map(literal)
@@ -343,7 +346,7 @@ impl Pod<'_> {
     }
 }
 
-/// A variable with a field of the Pod, which arguments can use as `$(NAME)`.
+/// Returns an environment variable that holds a field of the Pod. Arguments can use it as `$(NAME)`.
 fn variable(name: &str, field: &str) -> Value {
     json!({ "name": name, "valueFrom": { "fieldRef": { "apiVersion": "v1", "fieldPath": field } } })
 }
@@ -357,7 +360,7 @@ fn literal(argument: &str) -> String {
     argument.replace('$', "$$")
 }
 
-/// The API server does not store empty lists and maps, so it could take each apply that has one for a change.
+/// Removes empty lists and maps. The API server does not store them, so it could treat every apply that contains one as a change.
 fn drop_empty_fields(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(drop_empty_fields),

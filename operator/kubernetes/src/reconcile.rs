@@ -39,7 +39,7 @@ pub(crate) async fn reconcile(site: &KubernetesSite, api: Api, name: &str) -> Re
     outcome
 }
 
-/// What exists under a workload's names and label.
+/// The existing objects that have a workload's names or its label.
 struct Live {
     parts: Vec<(Part, Option<Value>)>,
     pods: Vec<Value>,
@@ -58,7 +58,8 @@ impl Live {
         Ok(Live { parts, pods, claims })
     }
 
-    /// What a removal must delete next. Pods and claims wait until the StatefulSet is gone, which would create them again.
+    /// Returns the objects that a removal must delete next. Pods and claims come only after the StatefulSet is gone, because it would
+    /// create them again.
     fn remains(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
         let parts = self
             .parts

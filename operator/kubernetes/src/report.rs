@@ -1,4 +1,4 @@
-//! What a resource and its Pods say about a workload: to the operator, and in the resource's status.
+//! Derives a workload's state from its resource and its Pods, for the operator and for the resource's status.
 
 use crate::api::{Error, each, is_deleted, name_of, text};
 use crate::resource::Spec;
@@ -7,7 +7,7 @@ use redoubt_workload::{Container, Deployed, Status};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
-/// `pods` may include those of other workloads.
+/// Returns a workload's state for the operator. `pods` may include the Pods of other workloads.
 pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec, pods: &[Value]) -> Deployed {
     let template = pod::template(config, spec).ok();
     let container = |(name, pod_name): (String, String)| {
@@ -85,7 +85,7 @@ pub(crate) fn status(
     status
 }
 
-/// The Pod's UID, and how often the kubelet has restarted all of its processes.
+/// Returns a Pod's incarnation: its UID, and the number of times that the kubelet has restarted all of its processes.
 pub(crate) fn incarnation(pod: &Value) -> String {
     let restarts = processes(pod)
         .filter_map(|process| process["restartCount"].as_u64())
@@ -97,8 +97,8 @@ pub(crate) fn incarnation(pod: &Value) -> String {
     )
 }
 
-/// The port is the Pod's own, since an outdated Pod may not have the description's. A Pod that has ended still shows its IP, which
-/// another Pod may have by now.
+/// Returns a Pod's address. The port comes from the Pod, since an outdated Pod may use another port than the description. Returns `None`
+/// for an ended Pod: it still shows its IP, but another Pod may have that IP by now.
 fn address(pod: &Value) -> Option<String> {
     let ip = text(&pod["status"]["podIP"])
         .parse()

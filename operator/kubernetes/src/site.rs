@@ -1,4 +1,4 @@
-//! The site, which passes all work on the API server through the executor.
+//! Implements the site for Kubernetes. All its work on the API server goes through the executor.
 
 use crate::api::{Api, Error, quietly};
 use crate::controller::{self, Backlog};
@@ -9,7 +9,8 @@ use redoubt_env::net::BoxFuture;
 use redoubt_executor::{Command, Executor, Failure, Pool, Weight};
 use redoubt_workload::{Action, Deployed, Site, Token};
 
-/// How often one try begins again after a conflict. Conflicts are normal, since each write of a status causes one.
+/// The maximum number of immediate retries after a conflict, within one try of the executor. Conflicts are normal, since each write of a
+/// status causes one.
 const CONFLICTS_MAX: u32 = 8;
 
 /// One namespace of a Kubernetes cluster. It runs cells and plain servers.
@@ -24,7 +25,7 @@ pub struct KubernetesSite {
 }
 
 impl KubernetesSite {
-    /// The cluster `name` of the declaration. Does no I/O.
+    /// Creates the site for the declaration's cluster `name`. Does no I/O.
     pub fn new(env: &Env, executor: &Executor, name: &str, config: &KubernetesConfig) -> Self {
         KubernetesSite {
             env: env.clone(),
@@ -82,7 +83,7 @@ impl Site for KubernetesSite {
             let outcome = self
                 .run(command, |api| actions::perform(self, api, token, action))
                 .await;
-            // An action that failed may have taken effect too.
+            // Invalidate after a failure too, because a failed action may still have taken effect.
             self.observer.invalidate();
             outcome.inspect(|()| self.backlog.add(workload))
         })

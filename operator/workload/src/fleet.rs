@@ -12,16 +12,16 @@ use tokio::sync::watch;
 /// The pause between two polls of a site.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 
-/// What is known of a site.
+/// The result of the latest poll of a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// Its workloads.
+    /// The site answered with these workloads.
     Seen(Arc<[Deployed]>),
-    /// It has given no recent answer, for this reason. Its workloads may well be running.
+    /// The site has not answered recently, for the given reason. Its workloads may still be running.
     Silent(String),
 }
 
-/// What is known of each site, by name.
+/// The result of the latest poll of each site, by name.
 pub type Sights = BTreeMap<String, Sight>;
 
 /// All sites. Clones share them.
@@ -77,7 +77,7 @@ impl Fleet {
         join_all(sites.values().map(|polled| polled.poller.first())).await;
     }
 
-    /// The latest answers that were asked for at `since` or later: see [`Poller::latest`].
+    /// Returns each site's latest answer to a request that was sent at `since` or later. See [`Poller::latest`].
     pub async fn look(&self, since: BootTime) -> Sights {
         let sites = self.sites.borrow().clone();
         let looks = sites.into_iter().map(|(name, polled)| async move {

@@ -1,4 +1,4 @@
-//! Asks one question again and again on a task of its own, so that no decision waits long for a peer that hangs.
+//! Polls a peer in a separate task, so that no decision waits long for a peer that hangs.
 
 use redoubt_env::{Env, Task};
 use redoubt_executor::Failure;
@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How long [`Poller::latest`] waits for one answer, in all its calls together.
+/// The total time that all calls of [`Poller::latest`] wait for the answer to one request.
 const WAIT: Duration = Duration::from_millis(300);
-/// How long an answer counts after it has arrived.
+/// How long an answer stays valid after it has arrived.
 pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
 
-/// The latest answer to a question. Polling ends with the last clone.
+/// A handle on the latest answer of a polled peer. Polling stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Poller<T> {
     env: Env,
     latest: watch::Receiver<Option<Poll<T>>>,
-    /// When the question was asked that is still open.
+    /// The time at which the pending request was sent, if there is one.
     open_since: watch::Receiver<Option<BootTime>>,
     hurry: Arc<Notify>,
     _polling: Arc<Task<()>>,
@@ -68,11 +68,11 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
         let _ = self.latest.clone().wait_for(Option::is_some).await;
     }
 
-    /// The latest answer, if it was asked for at `since` or later. Pass the end of your last action, and you never decide on a state
-    /// from before it.
+    /// Returns the latest answer, if its request was sent at `since` or later. A caller that passes the end time of its last action never
+    /// decides on a state from before that action.
     ///
     /// # Errors
-    /// Why there is no such answer.
+    /// When the latest poll failed, or there is no recent answer to such a request.
     pub async fn latest(&self, since: BootTime) -> Result<T, Failure> {
         let is_new = |poll: &Option<Poll<T>>| {
             poll.as_ref()

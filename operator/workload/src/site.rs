@@ -21,7 +21,8 @@ pub trait Site: Send + Sync {
         action: &'a Action,
     ) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// The site's own work in the operator. It runs only while this operator holds the lease, and never returns.
+    /// Runs the site's background work, such as a controller, inside the operator. It runs only while this operator holds the lease, and
+    /// never returns.
     fn control(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
@@ -38,8 +39,8 @@ pub struct Token {
 }
 
 impl Token {
-    /// The token of an operator without the lease, which can't be had before the journal runs. It only lets the operator revive or
-    /// restart a journal node, and create or change one for which the site has never seen another token.
+    /// The token of an operator that has no lease. No operator can get the lease before the journal runs. This token only allows it to
+    /// revive or restart a journal node, and to create or change a node for which the site has never seen another token.
     pub const NONE: Token = Token { epoch: 0, task: 0 };
 }
 
@@ -61,10 +62,11 @@ pub enum Action {
         workload: String,
         /// The container.
         container: String,
-        /// If the container has another incarnation by now, the action succeeds and does nothing.
+        /// The incarnation to restart. If the container has another incarnation by now, the action succeeds and does nothing.
         incarnation: String,
     },
-    /// Directs the site's clients of a plain instance. Hosts have nothing to do: their virtual IPs follow the operator's store.
+    /// Directs the site's clients of a plain instance to its master. Hosts have nothing to do: their virtual IPs follow the operator's
+    /// store.
     Route {
         /// The workload.
         workload: String,
@@ -79,7 +81,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Its verb for messages, and the name of its workload.
+    /// Returns the action's verb for messages, and the name of its workload.
     pub fn verb_and_workload(&self) -> (&'static str, &str) {
         match self {
             Action::Apply(workload) => ("apply", &workload.name),
@@ -91,7 +93,7 @@ impl Action {
     }
 }
 
-/// A workload as a site has it.
+/// The state of a workload on one site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Deployed {
@@ -109,13 +111,13 @@ pub struct Deployed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Container {
-    /// The site's name on a host, and `SITE-ORDINAL` in Kubernetes.
+    /// The container's name. On a host it is the site's name, and in Kubernetes it is `SITE-ORDINAL`.
     pub name: String,
     /// Changes whenever the container is started as a whole.
     pub incarnation: String,
     /// Where clients and other containers reach it, `host:port`. `None` for etcd, and until a Pod has an address.
     pub address: Option<String>,
-    /// Whether its processes exist. One that hangs counts as running.
+    /// Whether its processes exist. A process that hangs counts as running.
     pub status: Status,
     /// Whether it needs a restart to match the description.
     pub outdated: bool,

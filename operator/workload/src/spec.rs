@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The longest name. Kubernetes appends to it, and allows 63 characters in all.
+/// The maximum length of a name. Kubernetes appends suffixes to it, and allows 63 characters in all.
 const NAME_MAX: usize = 40;
 
 /// Further flags of a program, without the leading dashes.
@@ -27,7 +27,7 @@ pub struct Workload {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
-    /// A proxy, its server and its replay. The journal has the workload's name, and the cell has the container's.
+    /// A proxy, its server and its replay. The journal is named after the workload, and the cell after the container.
     Cell(Cell),
     /// A server without a journal. It MUST always start as a replica of an address where nothing listens, so that a master that
     /// restarts empty neither takes writes nor empties its replicas. The operator gives it its role. It keeps an append-only file.
@@ -53,7 +53,8 @@ pub struct Server {
     /// The virtual IPs that follow the master. A change needs no restart.
     #[serde(default)]
     pub addresses: Vec<Address>,
-    /// The journal nodes. A plain server's agent uses them to read [`master_key`], so there a change needs no restart.
+    /// The addresses of the journal nodes. For a plain server only the agent uses them, to read [`master_key`], so a change needs no
+    /// restart.
     pub endpoints: Vec<String>,
 }
 
@@ -63,10 +64,10 @@ impl Server {
         cluster-enabled requirepass masterauth primaryauth replicaof slaveof replica-read-only slave-read-only \
         replica-announce-ip slave-announce-ip replica-announce-port slave-announce-port";
 
-    /// Checks that each line of `config` is one directive, which a description may set.
+    /// Checks that each line of `config` is a single directive, and that a description may set it.
     ///
     /// # Errors
-    /// What is wrong. The message quotes no value, since a value may be secret.
+    /// When a line is malformed or sets a reserved directive. The message quotes no value, since a value may be secret.
     pub fn check_config(&self) -> Result<(), String> {
         for (number, line) in (1..).zip(&self.config) {
             // The server ignores a directive's case, and would remove quotes around it.
@@ -156,7 +157,7 @@ pub fn master_key(instance: &str) -> String {
 /// Checks the name of a workload, site or secret. Such names become parts of paths, units and Kubernetes objects.
 ///
 /// # Errors
-/// What a name must look like.
+/// When the name is invalid. The message says what a name must look like.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_good = name.len() <= NAME_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())

@@ -5,7 +5,8 @@ use serde::de::DeserializeOwned;
 /// Decodes TOML with any kind of line end, and with or without a byte order mark.
 ///
 /// # Errors
-/// The line's number and the cause. The line itself is left out, since it may hold a password.
+/// When the file is not UTF-8, or can't be decoded. A decoding error gives the line's number and the cause. It leaves out the line itself,
+/// which may hold a password.
 pub fn from_toml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or("it is not UTF-8 text: save the file as UTF-8")?;
@@ -21,7 +22,7 @@ pub fn from_toml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     })
 }
 
-/// Names what copying from a web page leaves in a line. The parser's message does not.
+/// Returns a hint if `line` has a typical leftover of copying from a web page. The parser's message does not mention those.
 fn hint(line: &str) -> &'static str {
     if line.trim_start().starts_with("```") {
         "; remove the Markdown code fence"

@@ -58,7 +58,7 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
     tokio::join!(settle(&mut first), settle(&mut second));
     let founders = service::voters(Service::Journal, &first.endpoints()).await;
 
-    // This is what a bootstrap leaves if it ends after its first node.
+    // Recreate the state of a bootstrap that was interrupted after its first node.
     for node in nodes {
         node.kill().await;
     }
@@ -71,7 +71,7 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
         founders
     );
 
-    // The first line that can be read leads to all members.
+    // Cut the file short. One readable address is enough to find all members.
     lab.write("members.toml", &text[..text.len() / 2]);
     eventually("all endpoints", PATIENCE, || async {
         let mut fourth = fresh();
@@ -118,7 +118,7 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
     watch(&mut observer, is_settled).await;
     assert_eq!(service::voters(Service::Journal, &endpoints).await, founders);
 
-    // The copy of the operator's own journal fails to open. It stays closed when the cause is gone.
+    // Make the copy of the operator's own journal fail to open. The copy stays closed even after the cause is removed.
     let node = lab.process(A1, "j1", "node").unwrap();
     let journals = fs::read_dir(lab.workload_dir(A1, "j1").join("data/journals")).unwrap();
     let identity = journals
@@ -236,7 +236,7 @@ fn file_name(service: Service) -> &'static str {
     }
 }
 
-/// The library, as an operator with these hosts uses it.
+/// Returns a `Quorum`, set up as in an operator that has these hosts.
 fn quorum(lab: &Lab, service: Service, hosts: &[Host]) -> Quorum {
     let (env, tls) = (Env::real(), ClusterTls::default());
     let executor = Executor::new(&env, &ExecutorFlags::default()).unwrap();
@@ -271,7 +271,8 @@ async fn watch(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) ->
     }
 }
 
-/// Returns false if the step was skipped. A step has one try, so after a timeout the caller must plan again, as an operator does.
+/// Takes a step, and returns false if it was skipped. A step has one try, so after a timeout the caller must plan again, as an operator
+/// does.
 async fn take(quorum: &mut Quorum, step: &Step, token: Token) -> bool {
     let result = quorum.perform(step, token).await;
     println!("{step}: {result:?}");

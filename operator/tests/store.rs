@@ -245,7 +245,7 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
         let now = nodes.listed(0, JOURNAL).await.unwrap().copy.unwrap().disk_bytes;
         trims += u32::from(now < size);
         size = now;
-        // Nodes rarely look at a journal that only renews. A change of its quota makes them look now.
+        // Nodes rarely check a journal that has only renewals. A change of its quota triggers a check at once.
         let rate = (1 << 30) + began.elapsed().as_secs();
         nodes.set_quota(JOURNAL, None, Some(rate)).await;
         tokio::time::sleep(Duration::from_millis(50)).await;

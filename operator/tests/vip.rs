@@ -24,7 +24,8 @@ fn following(master: &str) -> String {
     format!("--virtual-ip={master}=10.77.0.100/24,{master}=fd77::100/64")
 }
 
-/// Puts this test, and the agents and voters that it then starts, ahead of other tests. A stall of a second would cost an address.
+/// Raises the scheduling priority of this test, and of the agents and voters that it starts afterwards. If other tests stalled them for a
+/// second, a host would lose its address.
 fn raise_priority() {
     const NICE: i32 = -10;
     rustix::process::setpriority_process(None, NICE).unwrap();
@@ -117,7 +118,7 @@ fn point_client_at(host: Host, state: &str) {
     }
 }
 
-/// Waits until the client's cache names `host`. The client sends nothing meanwhile, so it takes an announcement.
+/// Waits until the client's neighbour cache names `host`. The client sends nothing meanwhile, so only an announcement can update the cache.
 async fn announced_by(host: Host) {
     until("an announcement", || {
         IPS.map(|ip| CLIENT.neighbour(ip)) == [Some(host); 2]

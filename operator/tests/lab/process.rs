@@ -102,7 +102,7 @@ impl Process {
         process.is_running().then_some(process)
     }
 
-    /// A frozen process counts as running. One that has ended and waits to be reaped does not.
+    /// Whether the process runs. A frozen process counts as running, and a zombie does not.
     pub(crate) fn is_running(&self) -> bool {
         self.status()
             .is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
@@ -153,7 +153,7 @@ impl Process {
         .await;
     }
 
-    /// What it and its predecessors have logged.
+    /// Returns the log, which includes the output of earlier processes with the same name.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }

@@ -160,7 +160,8 @@ impl Run {
             Crash::All,
             Crash::Undo,
         ];
-        // These edits pass through two voters, and no quorum of two survives the loss of a disk.
+        // With three members, a rename or a new port temporarily leaves two voters. Two voters can't survive the loss of a disk, so don't
+        // wipe one then.
         if before.len() > 3 || !matches!(edit, Edit::Rename | Edit::Port) {
             crashes.extend([Crash::Wipe; 2]);
         }
@@ -266,7 +267,7 @@ impl Run {
         if kills_agent {
             self.agents.insert(host, self.lab.start_agent(host, &[]).await);
         }
-        // The old observer's last look at the hosts may be from before the crash.
+        // The old observer may have cached the hosts' state from before the crash.
         self.observer = quorum(&self.lab, self.service, &HOSTS);
     }
 
@@ -277,8 +278,8 @@ impl Run {
 
     /// Waits until nothing is left to do, and compares the service's own list of voters with the file.
     ///
-    /// After an undone edit, the dead operator's last request can take effect between the two. There is only one such request, so the
-    /// members must match once the new operator has reversed it.
+    /// After an undone edit, the dead operator's last request can take effect between the wait and the comparison. There is only one such
+    /// request, so the members must match once the new operator has reversed it.
     async fn settle(&mut self, is_undone: bool) {
         let mut listed: Vec<_> = self
             .entries

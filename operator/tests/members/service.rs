@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(5);
-/// A named journal follows each change of members later than `default`, so it has more to lose.
+/// The journal that the test writes to. A named journal applies each membership change later than `default`, so it is more at risk.
 const JOURNAL: &str = "numbers";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +76,7 @@ pub(super) enum Writer {
 }
 
 impl Writer {
-    /// `voters` are the present endpoints, and `endpoints` all that there will ever be.
+    /// Creates a writer. `voters` are the current endpoints, and `endpoints` are all that the test may ever use.
     pub(super) async fn new(service: Service, voters: &[String], endpoints: Vec<String>) -> Writer {
         if service == Service::Etcd {
             return Writer::Etcd(endpoints);

@@ -4,7 +4,7 @@ use super::*;
 use crate::lab::{A1, A2, B1, WEST};
 use redoubt_tests::REDIS_SERVER;
 
-/// Twice the default, so that a starved machine causes no failover of its own.
+/// Twice the default lease, so that an overloaded machine does not cause an unplanned failover.
 const LEASE: Duration = Duration::from_secs(3);
 
 /// Starts a cell and its agent, and returns the agent.
@@ -137,7 +137,7 @@ async fn design_2_a_client_at_the_wrong_host_is_never_served_old_data() {
         assert!(matches!(read.as_deref(), Ok("new") | Err(_)), "{read:?}");
     }
 
-    // Now a1 passes the client on.
+    // Now a1 forwards the client to the new master.
     for address in ADDRESSES {
         assert_eq!(reply(address, "GET key").await, "new");
     }

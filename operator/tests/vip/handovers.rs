@@ -15,7 +15,7 @@ const HANG: Duration = Duration::from_secs(20);
 const GOAL: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
-/// The longest time between two of a client's answers, since the test last took it.
+/// The longest time between two replies to a client, since the test last read and reset it.
 type Pause = watch::Sender<Duration>;
 
 /// Starts a client that connects again whenever its connection breaks. It sends `request` once, or after each answer if it `repeats`.
@@ -70,7 +70,7 @@ async fn design_2_no_client_hangs_in_a_planned_handover() {
     held_by(&[A1], "the start").await;
     let writers = ADDRESSES.repeat(WRITERS_PER_ADDRESS).into_iter();
     let writers = Vec::from_iter(writers.map(|address| start_client(address, "INCR count\r\n", true)));
-    // They send nothing, so only the old host can tell them that their connection is gone.
+    // Subscribers send nothing, so they notice a lost connection only if the old host resets it.
     let subscribers = ADDRESSES.map(|address| start_client(address, "SUBSCRIBE news\r\n", false));
     longest_pause(&writers).await;
 

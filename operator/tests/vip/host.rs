@@ -1,4 +1,4 @@
-//! What happens on the master's host. A lone Sentinel is the authority: it can't fail over, so it always names a1.
+//! Tests the addresses on the master's host. A single Sentinel is the authority: it can't fail over, so it always names a1.
 
 use super::sentinels::start_sentinel;
 use super::*;
@@ -20,7 +20,8 @@ async fn metrics_show(sample: &str) {
     .await;
 }
 
-/// Only this command sees the mount, since each command on a host has its own mount namespace.
+/// Runs `release-addresses` with the agent's directory mounted read-only. Only this command sees the mount, since each command on a host
+/// has its own mount namespace.
 fn release_on_a_read_only_disk(lab: &Lab) {
     let script = r#"mount --bind -o ro "$1" "$1" && "$0" --name a1 --dir "$1" release-addresses"#;
     output_of(
@@ -76,7 +77,7 @@ async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
     let agent = lab.start_supervised_agent(A1, &flags).await;
     held_by(&[A1], "a restart").await;
     let monitor = Monitor::start(&lab, A1).await;
-    // It must leave a live agent alone.
+    // `release-addresses` must not remove the addresses of a running agent.
     release_on_a_read_only_disk(&lab);
     agent.stop().await;
     tokio::time::sleep(LONGER_THAN_A_LIFETIME).await;
@@ -112,7 +113,8 @@ async fn design_2_the_hosts_own_addresses_and_connections_are_left_alone() {
     let flags = [&following("sentinel:orders"), SENTINEL, mistakes];
     let agent = lab.start_supervised_agent(A1, &flags).await;
     held_by(&[A1], "the start").await;
-    // The longest common prefix would favour the virtual IP for its neighbours.
+    // These peers share a longer prefix with the virtual IP than with the host's own address. The kernel must still choose the host's own
+    // address as the source.
     for (peer, own) in [
         ("10.77.0.101", A1.ip()),
         ("10.78.0.1", A1.ip()),

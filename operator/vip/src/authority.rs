@@ -16,12 +16,12 @@ use sentinel::SentinelWatch;
 use std::collections::{BTreeMap, BTreeSet};
 use store::StoreWatch;
 
-/// Who knows where a master is.
+/// The source that knows where a master is: a set of voters, and the question to ask them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authority {
     /// The `host:port` of every journal node or Sentinel. Majorities are counted among these.
     pub voters: Voters,
-    /// What they are asked.
+    /// The question that the voters are asked.
     pub question: Question,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Watches {
     groups: BTreeMap<Voters, Group>,
 }
 
-/// All that one set of voters is asked.
+/// All questions that one set of voters is asked.
 #[derive(Default)]
 struct Group {
     writers: BTreeMap<JournalName, WriterWatch>,

@@ -78,7 +78,7 @@ pub(crate) fn reset(ip: IpAddr) -> io::Result<usize> {
     for socket in sockets.iter().filter(|socket| socket.local_ip() == Some(ip)) {
         match diag.call(SOCK_DESTROY, NLM_F_ACK, socket) {
             Ok(_) => count += 1,
-            // The connection has ended meanwhile. The cookie keeps the kernel from taking another socket in its place.
+            // The connection has ended meanwhile. The cookie prevents the kernel from destroying a newer socket with the same addresses.
             Err(Errno::ENOENT | Errno::ESTALE) => {}
             Err(errno) => return Err(errno.into()),
         }

@@ -1,7 +1,7 @@
-//! Decides whether this host has an address. Pure.
+//! Decides whether this host should have an address. Pure.
 //!
-//! Only a majority of the voters can appoint a master. So the address may stay for as long as the voters that this host can account
-//! for leave no majority to anybody else. With three voters:
+//! Only a majority of the voters can appoint a master. So the address may stay for as long as the answers prove that no majority can have
+//! appointed another host. With three voters:
 //!
 //! ```text
 //! here     here     silent    Here       one voter's host died, perhaps the leader's
@@ -12,8 +12,8 @@
 //!
 //! A voter needs no leader to answer, so an election changes no vote.
 //!
-//! After a handover of a cell the address stays for a short overlap, unannounced. Without the overlap, a client could connect while no host has
-//! the address, and TCP repeats a lost SYN only after a second.
+//! After a cell's handover, the old host keeps the address for a short overlap without announcing it. Without the overlap, a client could
+//! connect while no host has the address, and TCP repeats a lost SYN only after a second.
 
 use crate::authority::Question;
 use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, OVERLAP, TALLY_EVERY};
@@ -27,20 +27,20 @@ pub(crate) enum Vote {
     Here,
     /// It is on another host.
     Elsewhere,
-    /// The voter names no master, or its port refuses connections. It has helped nobody to take over.
+    /// The voter names no master, or its port refuses connections. It can't have helped another host to take over.
     Abstain,
-    /// The voter gave no recent answer. It may have done anything.
+    /// The voter gave no recent answer, so it may have appointed another host.
     Silent,
 }
 
-/// What the voters say together.
+/// The result of tallying all votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// This host serves.
     Here,
     /// Another host serves.
     Elsewhere,
-    /// Nobody can tell who serves, and nobody can have taken over.
+    /// The votes don't show which host serves, but no other host can have taken over.
     Undecided,
     /// Another host may have taken over.
     CutOff,
@@ -57,7 +57,7 @@ pub(crate) enum Decision {
     Drop,
 }
 
-/// What is known about an address.
+/// The inputs of the decision about one address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Situation {
     pub(crate) verdict: Verdict,
@@ -66,13 +66,13 @@ pub(crate) struct Situation {
     /// Whether that interface has it now.
     pub(crate) is_present: bool,
     pub(crate) announced: Option<BootTime>,
-    /// The result of [`overlap_end`].
+    /// When the overlap ends, as computed by [`overlap_end`].
     pub(crate) overlap_end: Option<BootTime>,
 }
 
 /// Whether an answer still counts. It expires early enough for a tally to notice within the lease.
 ///
-/// Its age runs from the question: an answer that waited in a socket while the host was suspended is old when it is read.
+/// The age is measured from the time of the question. So an answer that waited in a socket while the host was suspended counts as old.
 pub(crate) fn is_recent(asked: BootTime, now: BootTime, lease: Duration) -> bool {
     now.since(asked) < lease.saturating_sub(TALLY_EVERY).max(ANSWER_LIFE_MIN)
 }
@@ -93,7 +93,8 @@ pub(crate) fn tally(votes: &[Vote]) -> Verdict {
     }
 }
 
-/// When the overlap with the next holder ends, given its end as of the last round. Only the master's return cancels an overlap.
+/// Returns when the overlap with the next holder ends. `last` is the result of the previous round. An overlap is cancelled only if the
+/// master returns to this host.
 pub(crate) fn overlap_end(
     question: &Question,
     last: Option<BootTime>,

@@ -21,11 +21,11 @@ pub struct VirtualIp {
     pub ip: IpAddr,
     /// The length of its network's prefix. It only helps to find the interface.
     pub prefix: u8,
-    /// Who knows where the master is.
+    /// The voters that know where the master is.
     pub authority: Authority,
 }
 
-/// What all virtual IPs of a host share.
+/// The settings for all virtual IPs of a host.
 #[derive(Clone)]
 pub struct Settings {
     /// The name that this host has as a journal's writer, and in the operator's store.
@@ -63,7 +63,7 @@ impl Keeper {
         })
     }
 
-    /// Replaces the list of virtual IPs. Any other address with this keeper's mark is removed, also if an earlier process added it.
+    /// Replaces the list of virtual IPs. Any other address with this keeper's mark is removed, even if an earlier process added it.
     pub fn set(&self, wanted: Vec<VirtualIp>) {
         self.wanted.send_replace(wanted);
     }
@@ -128,7 +128,7 @@ impl Metrics {
 /// Removes the addresses of a keeper that has ended, except those that it left on purpose.
 ///
 /// # Errors
-/// What the kernel says.
+/// When a request to the kernel fails.
 pub async fn release(env: &Env, mark: Mark) -> io::Result<()> {
     let mut kernel = Kernel::open(env, mark)?;
     let network = kernel.read().await?;

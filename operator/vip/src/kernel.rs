@@ -1,7 +1,8 @@
 //! Reads and changes addresses by netlink, and sends announcements on a packet socket.
 //!
-//! A virtual IP is added as a deprecated /32 or /128 without a route. The kernel accepts traffic for such an address, but does not
-//! pick it as a source. Nor can it become the primary address of a subnet, whose removal would take the host's own address along.
+//! A virtual IP is added as a deprecated /32 or /128 without a route. The kernel accepts traffic for such an address, but does not pick it
+//! as a source. The address also can't become the primary address of a subnet. That matters because removing a primary address would remove
+//! the host's own address too.
 
 use crate::limits::LIFETIME_SECONDS;
 use crate::network::{Assigned, Link, Network};
@@ -21,8 +22,8 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Tells a keeper's addresses from all others, also after a crash. The kernel stores it as the address's metric, which has no effect
-/// on an address without a route.
+/// A number that distinguishes a keeper's addresses from all others, even after a crash. The kernel stores it as the address's metric,
+/// which has no effect on an address without a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark(u32);
 
@@ -95,7 +96,7 @@ impl Kernel {
         Ok(links.collect())
     }
 
-    /// Adds an address. It fails rather than mark an address that somebody else has just added.
+    /// Adds an address. If another program has just added the same address, this fails and does not mark it.
     pub(crate) async fn add(&self, link: u32, ip: IpAddr) -> io::Result<()> {
         self.request(link, ip, LIFETIME_SECONDS)
             .execute()
@@ -148,7 +149,7 @@ impl Kernel {
     fn request(&self, link: u32, ip: IpAddr, lifetime_seconds: u32) -> AddressAddRequest {
         let (prefix, flags) = match ip {
             IpAddr::V4(_) => (32, AddressFlags::Noprefixroute),
-            // Duplicate address detection takes a second, and fails for good if the previous holder still answers.
+            // Skip duplicate address detection: it takes a second, and fails permanently if the previous holder still answers.
             IpAddr::V6(_) => (128, AddressFlags::Noprefixroute | AddressFlags::Nodad),
         };
         // The preferred lifetime stays zero, which deprecates the address.

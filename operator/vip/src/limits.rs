@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How often each voter is asked. The voters take turns, so news arrives sooner than this.
+/// How often each voter is asked. The polls of different voters are staggered, so the first report of a change arrives sooner than this.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
 /// A connection that gives no answer for this long is replaced: it may be half-open.
 pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
@@ -19,9 +19,11 @@ pub(crate) const TALLY_EVERY: Duration = Duration::from_millis(100);
 pub(crate) const RENEW_EVERY: Duration = Duration::from_millis(500);
 /// The kernel removes an address this long after its last renewal.
 pub(crate) const LIFETIME_SECONDS: u32 = 2;
-/// How often an address is announced. Announcements never stop, since a host can't see that a distant link has come back.
+/// How often an address is announced. Announcements never stop, since a host can't detect that a link elsewhere in the network has
+/// recovered.
 pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
-/// A failure to add an address is reported for this long after the last try. Otherwise the master would return to the host at once.
+/// A failure to add an address is reported for this long after the last try. Otherwise the operator would move the master back to this host
+/// at once.
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// How long an address stays after another host was named. That host needs one poll and one tally to announce it.
 pub(crate) const OVERLAP: Duration = ASK_EVERY.saturating_add(TALLY_EVERY.saturating_mul(2));

@@ -36,9 +36,10 @@ impl Network {
         self.own.iter().any(|own| own.ip == ip)
     }
 
-    /// Whether the connections on a marked address end with it, and a reset can reach their clients.
+    /// Whether the connections on a marked address should be reset when it is removed.
     ///
-    /// They go on if the host also has the address without the mark. They may resume when a dead link returns.
+    /// They should not if the host also has the address without the mark, because they then continue. They also should not if the link is
+    /// down: a reset can't reach the clients, and the connections may resume when the link returns.
     pub(crate) fn can_reset(&self, address: &Assigned) -> bool {
         !self.is_own(address.ip)
             && self

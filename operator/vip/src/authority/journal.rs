@@ -10,15 +10,16 @@ use redoubt_types::{BootTime, ClusterId, JournalName};
 use std::collections::BTreeMap;
 use std::io;
 
-/// A node's answer begins like this while it opens or repairs its copy, or waits for room. The client reports that answer and a broken
-/// connection as the same error, so only the text tells them apart.
+/// The start of a node's error while it opens or repairs its copy, or waits for disk space. The client reports that response and a broken
+/// connection as the same error, so only the text distinguishes them.
 const COPY_IS_CLOSED: &str = "this node ";
 
 pub(super) struct WriterWatch {
     host: String,
     polls: Polls<Description>,
-    /// A node reports only committed writers, so the newest report also stands for nodes that lag or have just restarted. Epochs
-    /// compare only within a cluster id: a node that was down may still hold a deleted journal of the same name.
+    /// The newest writer that any node has reported, by cluster id. A node reports only committed writers, so this writer also applies to
+    /// nodes that lag or have just restarted. Epochs are comparable only within one cluster id: a node that was down may still hold a
+    /// deleted journal of the same name.
     newest: BTreeMap<ClusterId, Writer>,
 }
 

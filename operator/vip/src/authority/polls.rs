@@ -1,6 +1,6 @@
-//! Polls each voter on a task of its own, so that one that hangs delays no other.
+//! Polls each voter on a separate task, so that a hung voter delays no other.
 //!
-//! A stream of changes from one voter would not do: it falls silent in an election just as in a partition.
+//! Subscribing to changes at one voter would not work: the stream falls silent during an election, just as it does in a partition.
 
 use super::Voters;
 use crate::decide::{Vote, is_recent};
@@ -18,7 +18,7 @@ pub(super) trait Probe: Clone + Send + Sync + 'static {
 
     fn connect(&self, env: &Env, voter: &str) -> impl Future<Output = io::Result<Self::Connection>> + Send;
 
-    /// MUST return `None` only if the voter is in no state to appoint a master.
+    /// Asks the voter once. It MUST return `None` only if the voter is currently unable to appoint a master.
     fn ask(
         &mut self,
         connection: &mut Self::Connection,
@@ -39,7 +39,8 @@ pub(super) struct Polls<A> {
 }
 
 impl<A: Send + Sync + 'static> Polls<A> {
-    /// All voters begin by abstaining. An address therefore survives a restart of its keeper, and a change of the voters.
+    /// Starts polling. Each voter counts as abstaining at first, so an address survives a restart of its keeper, and a change of the
+    /// voters.
     pub(super) fn start(env: &Env, voters: &Voters, probe: &impl Probe<Answer = A>) -> Self {
         let abstention = |voter: &String| Ballot {
             voter: voter.clone(),
@@ -99,7 +100,7 @@ async fn poll<P: Probe>(
         if let Ok(answer) = outcome {
             ballots.send_modify(|ballots| (ballots[seat].asked, ballots[seat].answer) = (asked, answer));
         }
-        // Turns are fixed on the clock, so the polls of all instances share their wake-ups.
+        // Polls are aligned to fixed times on the clock, so the polls of all instances share their wake-ups.
         let into_turn = (asked.since_boot() + shift).as_nanos() % ASK_EVERY.as_nanos();
         env.sleep_until(asked.plus(ASK_EVERY - Duration::from_nanos(into_turn as u64)))
             .await;

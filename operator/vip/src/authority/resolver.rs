@@ -10,12 +10,13 @@ type Resolution = Result<Vec<IpAddr>, String>;
 pub(super) struct Resolver {
     name: String,
     known: Option<Vec<IpAddr>>,
-    /// A lookup takes a thread and can't be cancelled, so the next one begins only after it.
+    /// The lookup in progress. A lookup occupies a thread and can't be cancelled, so only one runs at a time.
     pending: Option<Shared<BoxFuture<'static, Resolution>>>,
 }
 
 impl Resolver {
-    /// The last known addresses of `name`, which `lookup` refreshes. It waits only if it knows none. Cancel-safe.
+    /// Returns the last known addresses of `name`, and refreshes them with `lookup`. It waits for the lookup only if no address is known.
+    /// Cancel-safe.
     pub(super) async fn resolve(
         &mut self,
         name: &str,

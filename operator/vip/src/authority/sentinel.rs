@@ -29,7 +29,7 @@ impl SentinelWatch {
     }
 
     pub(super) fn votes(&self, network: &Network, now: BootTime) -> Vec<Vote> {
-        // Every host has the loopback address, so it identifies none.
+        // Every host has the loopback address, so that address does not identify this host.
         let is_here = |ip: &IpAddr| !ip.is_loopback() && network.is_own(*ip);
         self.0
             .votes(now, LEASE, |master| match master.iter().any(is_here) {
@@ -65,7 +65,7 @@ impl Probe for SentinelProbe {
         }
         let host = reply.as_array().and_then(|address| address.first()?.as_str());
         let host = host.ok_or_else(|| io::Error::other("the reply is not an address"))?;
-        // With `announce-hostnames`, it is a name.
+        // With `announce-hostnames`, the Sentinel replies with a host name.
         let found = self.resolver.resolve(host, look_up(host.to_owned())).await;
         found.map(Some).map_err(io::Error::other)
     }

@@ -23,14 +23,14 @@ pub(super) struct StoreWatch {
 /// A cluster id, and the store's tail under it.
 type Tail = (ClusterId, Offset);
 
-/// What the last read found.
+/// The result of the last read of the store.
 #[derive(Default)]
 struct Snapshot {
     /// The keys that name this host. `None` before the first read.
     keys: Option<BTreeSet<String>>,
     /// The highest tails that nodes had reported before the read.
     covered: BTreeMap<ClusterId, Offset>,
-    /// When a node first reported a higher one.
+    /// When a node first reported a tail beyond `covered`.
     behind_since: Option<BootTime>,
 }
 
@@ -71,7 +71,8 @@ impl Snapshot {
             {
                 Vote::Silent
             }
-            // Most changes concern other keys. But a host that returns from a partition must not take the address before it knows.
+            // The store has an unread change. Most changes concern other keys, so keep an address that is already here. But don't add one:
+            // a host that returns from a partition must read the change first.
             _ => Vote::Abstain,
         }
     }
@@ -110,7 +111,8 @@ async fn follow(
         if is_first_try {
             snapshot.send_modify(|snapshot| snapshot.behind_since = Some(env.now()));
         }
-        // A reader would lose seconds on a node that hangs, as the one on a failed master's host does.
+        // Read only from nodes that have responded recently. The reader would lose seconds on a hung node, such as the node on a failed
+        // master's host.
         let answering: Vec<String> = ballots
             .borrow()
             .iter()

@@ -30,7 +30,7 @@ pub(super) struct Rounds {
     env: Env,
     settings: Settings,
     kernel: Kernel,
-    /// As of the start of the last round.
+    /// The interfaces and addresses at the start of the last round.
     network: Network,
     watches: Watches,
     wanted: Vec<VirtualIp>,
@@ -125,7 +125,7 @@ impl Rounds {
             if !kept.iter().any(|(_, ip)| *ip == address.ip) {
                 self.kernel.give_up(address, &self.network).await?;
             } else if !kept.contains(&(address.link, address.ip)) {
-                // It has moved to another interface, and its connections go on.
+                // The address has moved to another interface. Its connections continue there, so don't reset them.
                 self.kernel.remove(address.link, address.ip).await?;
             }
         }
@@ -141,7 +141,7 @@ impl Rounds {
             .iter()
             .any(|found| found.ip == ip && link == Ok(found.link));
         let verdict = self.watches.verdict(&vip.authority, network, now);
-        // Another host may have announced it since.
+        // While the master is elsewhere, forget the last announcement: another host may have announced the address since.
         let announced = last
             .and_then(|last| last.announced)
             .filter(|_| verdict != Verdict::Elsewhere);

@@ -48,6 +48,7 @@ eventually status_has 'all(.nodes[]; .error == null)'
 # The nodes refuse the revoked certificate, and accept its successor.
 cp -r certs/admin revoked
 run '--revoke'
+cp certs/admin/*.pem /var/lib/redoubt/tls
 for node in 1 2 3; do
     install_certificate "journal-$node" "certs/node-10.0.0.$((node + 2))"
 done

@@ -187,8 +187,9 @@ impl File for SimFile {
             let keep = sim.faults.below(bytes.len() as u64 + 1) as usize;
             bytes.truncate(keep);
         }
-        sim.disk.write(self.inode, pos, bytes)?;
-        verdict.answer
+        // An injected fault wins over a full disk, because `failures` lists it as the call's error.
+        let written = sim.disk.write(self.inode, pos, bytes);
+        verdict.answer.and(written)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -288,10 +288,13 @@ impl World {
             let opened = self.node.open();
             if opened.is_ok() {
                 let mut faults = self.new_faults();
-                // A spare holds no data, so discarding it is the correct response to a failed change of its length.
-                for _ in 0..self.spares_discarded_since(&before) {
-                    if let Some(at) = faults.iter().position(|f| *f == (Call::Write, Fault::Io)) {
-                        faults.remove(at);
+                // After a failed allocation, the start frees the spare's partial space with a write. If that write fails too, it discards
+                // the spare, which holds no data.
+                for _ in 0..self.spares_gone_since(&before) {
+                    let is_freeing =
+                        |pair: &[_]| matches!(pair, [(Call::Allocate, _), (Call::Write, Fault::Io)]);
+                    if let Some(at) = faults.windows(2).position(is_freeing) {
+                        faults.drain(at..at + 2);
                     }
                 }
                 self.taken_well(&faults)?;
@@ -328,12 +331,11 @@ impl World {
         self.compare(recovered, found)
     }
 
-    /// Returns how many spares in `before` are gone without having become editlogs.
-    fn spares_discarded_since(&self, before: &[PathBuf]) -> usize {
-        let (spares, editlogs) = (self.node.paths("spare-"), self.node.paths("editlog"));
+    /// Returns how many spares in `before` are gone.
+    fn spares_gone_since(&self, before: &[PathBuf]) -> usize {
+        let spares = self.node.paths("spare-");
         let is_gone = |path: &&PathBuf| path.to_string_lossy().contains("/spare-") && !spares.contains(path);
-        let new_editlogs = editlogs.iter().filter(|path| !before.contains(path)).count();
-        before.iter().filter(is_gone).count().saturating_sub(new_editlogs)
+        before.iter().filter(is_gone).count()
     }
 
     /// Repairs the corruption if `error` reports any. Returns `None` if the start should be retried.

@@ -31,7 +31,16 @@ async fn an_upgrade_repairs_nodes_without_a_quorum_and_never_bootstraps_twice() 
     admin
         .until("the wrong flag", "statefulsets/redoubt-journal", has_update)
         .await;
-    kubectl(&format!("delete pods {nodes}")).await;
+    // kubectl can miss the deletion of a Pod that returns at once under the same name, and then waits for ever.
+    kubectl(&format!("delete pods {nodes} --wait=false")).await;
+    let all_fail = |set: &Value| set["status"]["updatedReplicas"] == 3;
+    admin
+        .until(
+            "three nodes with that flag",
+            "statefulsets/redoubt-journal",
+            all_fail,
+        )
+        .await;
     helm("--set journal.args={--reserve-bytes=5MiB}").await;
     release.rolled_out("redoubt-journal").await;
     assert_eq!(release.redoubt("bootstrap").await.unwrap(), cluster);

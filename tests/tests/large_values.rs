@@ -23,7 +23,10 @@ async fn overwrite(cell: &Cell) {
 async fn is_stuck(nodes: &NodeSet) {
     let journal = nodes.client("large");
     eventually("a full journal with nothing to compact", SOON, || async {
-        let copy = nodes.listed(0, "large").await?.copy.ok_or("the copy is closed")?;
+        // The leader applies the quota to its own files. A follower's files can be a little smaller.
+        let (leader, _) = *nodes.leaders().await?.get("large").ok_or("no leader")?;
+        let listed = nodes.listed(leader, "large").await?;
+        let copy = listed.copy.ok_or("the copy is closed")?;
         let now = journal.describe(SOON).await.map_err(|error| error.to_string())?;
         let is_covered = now.base.is_some_and(|base| base.at() == now.position.tail);
         (is_covered && copy.disk_bytes >= QUOTA)

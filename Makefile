@@ -154,9 +154,10 @@ sentinel-clients: servers nextest test-build
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
 		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(sentinel::libraries::)'
 
-# Proptest saves a failing case in journal/proptest-regressions, and tries it first from then on.
+# Proptest saves a failing case in the crate's proptest-regressions, and tries it first from then on.
 nightly:
-	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal --features planted-bugs -- segment::tests raft::checkpoint
+	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal-storage --features planted-bugs -- --skip fuzz:: --skip workers::
+	PROPTEST_CASES=$(NIGHTLY_CASES) $(CARGO) test --lib --package redoubt-journal --features planted-bugs -- raft::checkpoint
 
 release:
 	$(CARGO) build --release --workspace

@@ -31,9 +31,13 @@ pub use mutate::mutate_corpus;
 
 #[cfg(test)]
 fn corpus_dir(target: &str) -> std::path::PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "../fuzz/corpus", target]
-        .iter()
-        .collect()
+    let parents = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let corpus = parents
+        .map(|dir| dir.join("fuzz/corpus"))
+        .find(|dir| dir.is_dir());
+    corpus
+        .expect("a folder above the crate has the corpus")
+        .join(target)
 }
 
 /// The environment variable that makes the test rewrite the seed files.

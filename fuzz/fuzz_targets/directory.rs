@@ -1,4 +1,4 @@
-//! See `journal/src/fuzz.rs`.
+//! See `journal/storage/src/fuzz.rs`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| redoubt_journal::fuzz::run("directory", bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| redoubt_journal_storage::fuzz::run("directory", bytes));

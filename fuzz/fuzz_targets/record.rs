@@ -1,4 +1,4 @@
-//! See `journal/src/fuzz.rs`.
+//! See `journal/storage/src/fuzz.rs`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| redoubt_journal::fuzz::run("record", bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| redoubt_journal_storage::fuzz::run("record", bytes));

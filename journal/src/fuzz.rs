@@ -1,11 +1,9 @@
-//! Fuzz targets for the code that reads a disk (`fuzz/`).
+//! The fuzz target for the decoders of commands and checkpoints (`fuzz/`).
 //!
-//! Decoders ignore checksums during fuzzing. A checksum would stop almost every changed input, and the code behind it
-//! must not rely on it. A target panics or hangs if it finds a fault.
+//! It shares the name `values` and its corpus with a target of the storage, which makes the seeds. Decoders ignore checksums during fuzzing.
 
 use crate::append::Command;
 use crate::raft::fuzz_checkpoint;
-use crate::segment::fuzz as segment;
 use bytes::Bytes;
 use target::Target;
 
@@ -13,23 +11,11 @@ use target::Target;
 pub mod target;
 
 /// All fuzz targets of this crate.
-pub const TARGETS: [Target; 3] = [
-    Target {
-        name: "record",
-        run: segment::record,
-        seeds: segment::record_seeds,
-    },
-    Target {
-        name: "directory",
-        run: segment::directory,
-        seeds: segment::directory_seeds,
-    },
-    Target {
-        name: "values",
-        run: values,
-        seeds: segment::value_seeds,
-    },
-];
+pub const TARGETS: [Target; 1] = [Target {
+    name: "values",
+    run: values,
+    seeds: Vec::new,
+}];
 
 /// Runs the target `name`.
 ///
@@ -39,11 +25,10 @@ pub fn run(name: &str, bytes: &[u8]) {
     target::run(&TARGETS, name, bytes);
 }
 
-/// Feeds `bytes` to the decoders of commands, checkpoints and the values that are stored beside the records.
+/// Feeds `bytes` to the decoders of commands and checkpoints.
 pub fn values(bytes: &[u8]) {
     let _ = Command::decode(&Bytes::copy_from_slice(bytes));
     fuzz_checkpoint(bytes);
-    segment::values(bytes);
 }
 
 #[cfg(test)]
@@ -55,23 +40,6 @@ thread_local! {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_seed_corpus_is_that_of_this_format_and_every_target_takes_it() {
-        target::take_seeds(&TARGETS);
-    }
-
-    #[test]
-    fn record_survives_mutated_inputs() {
-        IGNORES_CHECKSUMS.set(true);
-        target::mutate_corpus(&TARGETS, "record", 50_000);
-    }
-
-    #[test]
-    fn directory_survives_mutated_inputs() {
-        IGNORES_CHECKSUMS.set(true);
-        target::mutate_corpus(&TARGETS, "directory", 2_000);
-    }
 
     #[test]
     fn values_survives_mutated_inputs() {

@@ -10,11 +10,12 @@ pub mod catalog;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod raft;
-pub mod segment;
 pub mod server;
 pub mod tail;
 pub mod verify;
-pub mod workers;
+
+pub use redoubt_journal_storage as segment;
+pub use redoubt_journal_storage::workers;
 
 /// Whether decoders accept any checksum. Only a fuzz target does so, to reach the code behind the checksum.
 #[cfg(not(test))]

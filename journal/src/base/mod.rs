@@ -13,7 +13,6 @@ mod sums;
 mod turn;
 
 pub use retention::{Kept, Retention};
-pub(crate) use shelf::BASES;
 pub use shelf::{PutError, ReadBaseError, ShelfRoom};
 pub use store::{BaseStore, Incoming};
 pub use turn::{FoldAfter, Folding, Offer, Turns};

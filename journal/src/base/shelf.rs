@@ -12,21 +12,25 @@
 //! Storing a base has four steps: write and sync `part`, compare its checksum, rename it to `rdb`, and publish `sums`. After a crash at any
 //! step, the transfer resumes or restarts. Data that no checksum confirms is removed and never served.
 
+mod error;
+mod part;
+
+pub use error::{PutError, ReadBaseError};
+pub(super) use part::Part;
+
 use super::sums;
-use bytes::{Bytes, BytesMut};
-use redoubt_env::files::{File, Files, Mode, Volume, is_no_room, read_small, set_aside};
+use bytes::Bytes;
+use error::put_error;
+use redoubt_env::files::{Files, Mode, Volume, is_no_room, read_small, set_aside};
 use redoubt_env::planted;
+use redoubt_journal_storage::BASES;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
-use redoubt_types::{Base, BaseChecksum, BaseName, Offset, payload_crc};
+use redoubt_types::{Base, BaseName, Offset, payload_crc};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-/// The directory's name within the data directory.
-pub(crate) const BASES: &str = "bases";
-/// The bytes of an RDB that are written between two syncs. A broken connection loses at most this much.
-const SYNC_BYTES: u64 = 8 * 1024 * 1024;
 /// The maximum number of incomplete RDBs. A failed compaction may leave one behind.
 const STRANGERS_MAX: usize = 2;
 /// The calls of [`Shelf::tidy`] after which an abandoned transfer is removed: ten minutes, at one call a second.
@@ -35,62 +39,6 @@ const LEFT_MAX: u32 = 600;
 const SETTLED: u32 = 60;
 /// The maximum size of a `sums` file, which is enough for an RDB of 16 TiB.
 const SUMS_BYTES_MAX: usize = 256 * 1024 * 1024 + 64 * 1024;
-
-/// The reason why a base was not stored.
-#[derive(Debug, thiserror::Error)]
-pub enum PutError {
-    /// The received data doesn't match the manifest.
-    #[error("base {name}: {why}")]
-    Bad {
-        /// The base.
-        name: BaseName,
-        /// The mismatch.
-        why: String,
-    },
-    /// Another sender is uploading the same base to this node.
-    #[error("base {0} is being given to this node by somebody else")]
-    Busy(BaseName),
-    /// The data left by an earlier transfer was damaged. A crash can do that to unsynced data.
-    #[error(
-        "what an earlier transfer had left of base {0} was damaged: it has to come again from its beginning"
-    )]
-    Again(BaseName),
-    /// The disk has no space for the base.
-    #[error("there is no room on this node's disk for base {0}")]
-    NoRoom(BaseName),
-    /// It could not be written.
-    #[error("base {name} can't be written: {source}")]
-    Io {
-        /// The base.
-        name: BaseName,
-        /// The cause.
-        source: io::Error,
-    },
-}
-
-/// The reason why a base can't be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadBaseError {
-    /// This node doesn't hold the base.
-    #[error("base {0} is not held here")]
-    NotHeld(BaseName),
-    /// This node's copy is damaged.
-    #[error("base {name} is damaged here at byte {at}")]
-    Damaged {
-        /// The base.
-        name: BaseName,
-        /// The first byte of the damaged chunk.
-        at: u64,
-    },
-    /// The operating system returned an error.
-    #[error("base {name} can't be read: {source}")]
-    Io {
-        /// The base.
-        name: BaseName,
-        /// The cause.
-        source: io::Error,
-    },
-}
 
 /// A base that is held whole.
 struct Held {
@@ -119,23 +67,6 @@ impl Held {
         let sum = self.sums.get((at / BASE_CHUNK_BYTES as u64) as usize);
         chunk.len() as u64 == self.chunk_bytes(at) && sum == Some(&payload_crc(chunk))
     }
-}
-
-/// An RDB that is being received.
-pub(super) struct Part {
-    base: Base,
-    file: Arc<dyn File>,
-    path: PathBuf,
-    /// The checksum of each whole chunk that was written. `checksum` covers all of them together.
-    sums: Vec<u32>,
-    checksum: BaseChecksum,
-    /// The bytes after those chunks, which don't fill a chunk yet.
-    rest: BytesMut,
-    /// The number of bytes written since the last sync.
-    unsynced: u64,
-    /// Whether an earlier transfer wrote some of the data.
-    is_resumed: bool,
-    token: Arc<()>,
 }
 
 /// A report on the disk space for bases.
@@ -375,30 +306,7 @@ impl Shelf {
             return Err(ErrorKind::StorageFull.into());
         }
         set_aside(&*self.files, &self.dir, &*file, base.bytes)?;
-        let mut part = Part {
-            base: base.clone(),
-            file,
-            path,
-            sums: Vec::new(),
-            checksum: BaseChecksum::default(),
-            rest: BytesMut::new(),
-            unsynced: 0,
-            is_resumed: false,
-            token: Arc::new(()),
-        };
-        // The writes of a killed process may not have reached the disk.
-        part.file.sync_data()?;
-        let there = part.file.len()?.min(base.bytes);
-        let mut chunk = vec![0; BASE_CHUNK_BYTES];
-        while part.stored() + BASE_CHUNK_BYTES as u64 <= there {
-            let read = part.file.read_at(&mut chunk, part.stored())?;
-            if read < chunk.len() {
-                break;
-            }
-            part.note(&chunk);
-        }
-        part.is_resumed = !part.sums.is_empty();
-        Ok(part)
+        Part::open(base, file, path)
     }
 
     /// Removes the oldest files with this extension, so that one more stays within `STRANGERS_MAX`.
@@ -538,74 +446,6 @@ impl Shelf {
     /// The total size of the complete RDBs.
     pub(super) fn bytes(&self) -> u64 {
         self.held.values().map(|h| h.base.bytes).sum()
-    }
-}
-
-fn put_error(name: BaseName, source: io::Error) -> PutError {
-    match is_no_room(source.kind()) {
-        true => PutError::NoRoom(name),
-        false => PutError::Io { name, source },
-    }
-}
-
-impl Part {
-    /// The number of bytes written to the file.
-    pub(super) fn stored(&self) -> u64 {
-        let chunks = self.sums.len() as u64;
-        (chunks * BASE_CHUNK_BYTES as u64).min(self.base.bytes)
-    }
-
-    /// The number of bytes received.
-    pub(super) fn came(&self) -> u64 {
-        self.stored() + self.rest.len() as u64
-    }
-
-    /// Whether all bytes were received.
-    pub(super) fn is_whole(&self) -> bool {
-        self.came() == self.base.bytes
-    }
-
-    fn note(&mut self, chunk: &[u8]) {
-        self.sums.push(payload_crc(chunk));
-        self.checksum = self.checksum.extend(chunk);
-    }
-
-    /// Appends the next bytes. Returns whether the file was synced, which makes all stored chunks durable.
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<bool, PutError> {
-        let name = self.base.name;
-        if self.came() + bytes.len() as u64 > self.base.bytes {
-            let why = format!("more than its {} bytes came", self.base.bytes);
-            return Err(PutError::Bad { name, why });
-        }
-        self.rest.extend_from_slice(bytes);
-        let write = |part: &mut Part| {
-            while part.rest.len() >= BASE_CHUNK_BYTES {
-                let chunk = part.rest.split_to(BASE_CHUNK_BYTES);
-                part.put(&chunk)?;
-            }
-            if part.unsynced < SYNC_BYTES {
-                return Ok(false);
-            }
-            part.file.sync_data()?;
-            part.unsynced = 0;
-            Ok(true)
-        };
-        write(self).map_err(|e| put_error(name, e))
-    }
-
-    fn put(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.file.write_at(&[IoSlice::new(chunk)], self.stored())?;
-        self.unsynced += chunk.len() as u64;
-        self.note(chunk);
-        Ok(())
-    }
-
-    fn write_rest(&mut self) -> io::Result<()> {
-        let rest = self.rest.split();
-        if rest.is_empty() {
-            return Ok(());
-        }
-        self.put(&rest)
     }
 }
 

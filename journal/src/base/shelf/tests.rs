@@ -2,7 +2,7 @@
 
 use super::*;
 use redoubt_env::sim_files::{Fault, SimFiles};
-use redoubt_types::{Chain, Db, ReplId, WallTime};
+use redoubt_types::{BaseChecksum, Chain, Db, ReplId, WallTime};
 
 const DATA: &str = "/node";
 

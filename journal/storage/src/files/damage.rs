@@ -1,0 +1,34 @@
+//! Describes where corruption was found, and which patches replace earlier corruption.
+
+use super::file::PATCH_BIT;
+use super::layout::Lies;
+use super::patch::Patches;
+use std::path::PathBuf;
+
+/// The location of corruption.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rot {
+    /// The file.
+    pub path: PathBuf,
+    /// The editlog's number, or `None` if the corruption is in a patch.
+    pub segment: Option<u32>,
+    /// The byte offset in the file. The corruption is at or after it.
+    pub offset: u64,
+}
+
+impl Rot {
+    /// Locates byte `offset` of the editlog or patch `number`, which is stored at `lies`.
+    pub(crate) fn at(lies: &Lies, number: u32, offset: u32) -> Rot {
+        Rot {
+            path: lies.path.to_path_buf(),
+            segment: (number & PATCH_BIT == 0).then_some(number),
+            offset: lies.byte(offset),
+        }
+    }
+}
+
+/// The facts that recovery finds at start. They do not change while the node runs.
+#[derive(Debug, Default)]
+pub(crate) struct Known {
+    pub(crate) patches: Patches,
+}

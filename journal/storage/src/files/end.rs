@@ -1,0 +1,124 @@
+//! Keeps the file `end`, which records how far the log was durable and the header of the last editlog.
+//!
+//! A shortened or lost editlog would look like the end of the log. This file is a witness that reveals such damage. The node writes it
+//! before the first record of a new editlog, and every second while the log grows. It may lag behind the log, but is never ahead. It can
+//! reveal damage but never hide it, so a stale or lost file is safe.
+
+use super::slots::Slots;
+use crate::record::error::{Failure, OpenError};
+use crate::record::format::{HEADER_FRONT_BYTES, Position, SegmentHeader};
+use redoubt_env::files::{Files, is_unreadable};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The file's name.
+pub(crate) const END: &str = "end";
+const MAGIC: [u8; 8] = *b"RDBTENDS";
+
+/// The contents of the file `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Witness {
+    /// Everything before this position was durable.
+    pub(crate) durable: Position,
+    /// The header of the last editlog.
+    pub(crate) header: SegmentHeader,
+}
+
+impl Witness {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut b = self.durable.to_u64().to_le_bytes().to_vec();
+        b.extend_from_slice(&self.header.encode_front());
+        b
+    }
+
+    pub(crate) fn decode(b: &[u8]) -> Option<Self> {
+        let (durable, front) = b.split_first_chunk::<8>()?;
+        (front.len() == HEADER_FRONT_BYTES).then_some(())?;
+        let witness = Witness {
+            durable: Position::from_u64(u64::from_le_bytes(*durable)),
+            header: SegmentHeader::decode_front(front)?,
+        };
+        // The durable position can't be beyond the last editlog.
+        (witness.durable.segment <= witness.header.segment).then_some(witness)
+    }
+}
+
+/// The open file `end`.
+pub(crate) struct EndFile {
+    slots: Slots,
+    said: Witness,
+}
+
+/// Reads the file without changing it. Returns the witness, unless it is lost, and whether any copy is damaged or lost.
+pub(crate) fn peek(files: &dyn Files, dir: &Path) -> Result<(Option<Witness>, bool), OpenError> {
+    match Slots::peek(files, &path(dir), MAGIC) {
+        Ok((payload, damaged)) => {
+            let witness = Witness::decode(&payload);
+            Ok((witness, damaged || witness.is_none()))
+        }
+        Err(e) if is_lost(&e) => Ok((None, true)),
+        Err(e) => Err(e),
+    }
+}
+
+fn path(dir: &Path) -> PathBuf {
+    dir.join(END)
+}
+
+fn is_lost(e: &OpenError) -> bool {
+    match e {
+        OpenError::Slots { .. } => true,
+        // An unreadable page counts as a loss. A failed sync does not: it is fatal.
+        OpenError::Io {
+            verb: "read", source, ..
+        } => is_unreadable(source),
+        OpenError::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
+        _ => false,
+    }
+}
+
+impl EndFile {
+    /// Opens the file and saves `now` in it. Recreates a lost file.
+    pub(crate) fn open(files: &dyn Files, dir: &Path, now: Witness) -> Result<Self, OpenError> {
+        let loaded = match Slots::load(files, &path(dir), MAGIC) {
+            Ok((slots, payload)) => Witness::decode(&payload).map(|said| EndFile { slots, said }),
+            Err(e) if is_lost(&e) => None,
+            Err(e) => return Err(e),
+        };
+        let Some(mut end) = loaded else {
+            tracing::warn!(dir = %dir.display(), "the file that tells where the log ends is lost: it is made anew");
+            return Self::create(files, dir, now);
+        };
+        end.say(now).map_err(crate::record::error::from_failure)?;
+        Ok(end)
+    }
+
+    /// Creates the file with the contents `now`.
+    pub(crate) fn create(files: &dyn Files, dir: &Path, now: Witness) -> Result<Self, OpenError> {
+        let slots = Slots::create(files, &path(dir), MAGIC, &now.encode())?;
+        files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
+        Ok(EndFile { slots, said: now })
+    }
+
+    /// Whether the saved witness differs from `now`.
+    pub(crate) fn is_behind(&self, now: Witness) -> bool {
+        self.said != now
+    }
+
+    /// Saves `now` durably. Everything before its position MUST be durable.
+    ///
+    /// # Errors
+    /// When a write or sync fails, which is fatal.
+    pub(crate) fn say(&mut self, now: Witness) -> Result<(), Failure> {
+        if self.said != now {
+            self.slots.save(&now.encode())?;
+            self.said = now;
+        }
+        Ok(())
+    }
+
+    /// Rewrites a damaged slot. See [`Slots::mend`].
+    pub(crate) fn mend(&mut self) -> Result<bool, Failure> {
+        self.slots.mend()
+    }
+}

@@ -1,0 +1,334 @@
+//! Tracks the position and term of every record in the log.
+//!
+//! The index decides which records survive a truncation, and at which byte a reader starts. It is pure. It is also sparse: it keeps one
+//! place per [`PLACE_EVERY_BYTES`] and one run per leader, so a log of terabytes has an index of megabytes.
+
+use super::patch::Patch;
+use crate::record::format::Position;
+use crate::record::model::LogId;
+
+/// The distance between two places. A reader skips at most this many bytes, plus one record.
+pub(crate) const PLACE_EVERY_BYTES: u32 = 64 * 1024;
+
+/// Consecutive records with the same term and leader. A run ends where the next run begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Run {
+    pub(crate) first_index: u64,
+    pub(crate) term: u64,
+    pub(crate) leader: u64,
+}
+
+/// The ids of the live records. Their indexes are consecutive from `first` to `end`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogIds {
+    pub(crate) runs: Vec<Run>,
+    /// The index after the last record. Without runs, it is the index that the first record will get.
+    pub(crate) end: u64,
+    /// The last trimmed record. The first live record follows it.
+    pub(crate) before: Option<LogId>,
+}
+
+impl LogIds {
+    pub(crate) fn first_index(&self) -> Option<u64> {
+        self.runs.first().map(|r| r.first_index)
+    }
+
+    /// Returns an empty log that begins after `before`.
+    pub(crate) fn behind(before: Option<LogId>) -> Self {
+        LogIds {
+            runs: Vec::new(),
+            end: before.map_or(0, |id| id.index + 1),
+            before,
+        }
+    }
+
+    /// Returns the last record, or the last trimmed record if the log is empty.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        let last = self.runs.last().map(|r| LogId {
+            term: r.term,
+            leader: r.leader,
+            index: self.end - 1,
+        });
+        last.or(self.before)
+    }
+
+    /// Removes all records up to and including `before`. Returns `false` and changes nothing if `before` does not match the log.
+    #[must_use]
+    pub(crate) fn trim(&mut self, before: LogId) -> bool {
+        let begins = before.index + 1;
+        let knows = self.end > before.index && self.first_index().is_some_and(|first| first < begins);
+        if knows && self.get(before.index) != Some(before) {
+            return false;
+        }
+        if self.end <= begins {
+            *self = LogIds::behind(Some(before));
+            return true;
+        }
+        if !knows && self.first_index() != Some(begins) {
+            return false;
+        }
+        let keep = self
+            .runs
+            .partition_point(|r| r.first_index <= begins)
+            .saturating_sub(1);
+        self.runs.drain(..keep);
+        if let Some(first) = self.runs.first_mut() {
+            first.first_index = first.first_index.max(begins);
+        }
+        self.before = Some(before);
+        true
+    }
+
+    pub(crate) fn get(&self, index: u64) -> Option<LogId> {
+        if self.before.is_some_and(|before| before.index == index) {
+            return self.before;
+        }
+        if index >= self.end {
+            return None;
+        }
+        let at = self
+            .runs
+            .partition_point(|r| r.first_index <= index)
+            .checked_sub(1)?;
+        let r = self.runs[at];
+        Some(LogId {
+            term: r.term,
+            leader: r.leader,
+            index,
+        })
+    }
+
+    /// Whether a record with this id may come next: it must have the next index, and at least the last term. An empty log accepts any id,
+    /// because it may continue a snapshot.
+    pub(crate) fn takes(&self, id: LogId) -> bool {
+        self.last()
+            .is_none_or(|last| id.index == last.index + 1 && id.term >= last.term)
+    }
+
+    /// Adds the next record, which must satisfy [`LogIds::takes`].
+    pub(crate) fn push(&mut self, id: LogId) {
+        let same = self
+            .runs
+            .last()
+            .is_some_and(|r| r.term == id.term && r.leader == id.leader);
+        if !same {
+            self.runs.push(Run {
+                first_index: id.index,
+                term: id.term,
+                leader: id.leader,
+            });
+        }
+        self.end = id.index + 1;
+    }
+
+    /// Removes every record from `first_removed` on.
+    pub(crate) fn truncate(&mut self, first_removed: u64) {
+        while self.runs.last().is_some_and(|r| r.first_index >= first_removed) {
+            self.runs.pop();
+        }
+        self.end = if self.runs.is_empty() {
+            self.before.map_or(0, |id| id.index + 1)
+        } else {
+            self.end.min(first_removed)
+        };
+    }
+}
+
+/// A position where a reader can start, with the index of the record there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) first_index: u64,
+    /// No record is at byte 0. That offset marks a placeholder: the editlog's places are in its summary, not in memory.
+    pub(crate) at: Position,
+}
+
+impl Place {
+    /// Returns the placeholder for all places of an editlog whose first live record is `first_index`.
+    pub(crate) const fn somewhere_in(segment: u32, first_index: u64) -> Self {
+        Place {
+            first_index,
+            at: Position { segment, offset: 0 },
+        }
+    }
+
+    /// Whether this is the placeholder for all places of its editlog.
+    pub(crate) const fn is_somewhere(&self) -> bool {
+        self.at.offset == 0
+    }
+}
+
+/// The places, in log order. From each place, the live records up to the next place's index follow each other in the file, with only
+/// control records between them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Places {
+    pub(crate) list: Vec<Place>,
+    /// Whether the next record needs a new place, because it does not directly follow the last noted record.
+    broken: bool,
+}
+
+impl Places {
+    /// Replaces the places of `segment` with one placeholder. They must be last in the list.
+    pub(crate) fn fold(&mut self, segment: u32) {
+        let of_others = self.list.iter().rposition(|p| p.at.segment != segment);
+        let from = of_others.map_or(0, |last| last + 1);
+        if let Some(first) = self.list.get(from).copied() {
+            self.list.truncate(from);
+            self.list.push(Place::somewhere_in(segment, first.first_index));
+            self.broken = true;
+        }
+    }
+
+    /// Wraps the places of a sealed editlog.
+    pub(crate) const fn from_list(list: Vec<Place>) -> Self {
+        Places { list, broken: false }
+    }
+
+    pub(crate) fn note(&mut self, index: u64, at: Position) {
+        let near = self.list.last().is_some_and(|p| {
+            p.at.segment == at.segment && at.offset.saturating_sub(p.at.offset) < PLACE_EVERY_BYTES
+        });
+        if self.broken || !near {
+            self.list.push(Place {
+                first_index: index,
+                at,
+            });
+            self.broken = false;
+        }
+    }
+
+    pub(crate) fn truncate(&mut self, first_removed: u64) {
+        while self.list.last().is_some_and(|p| p.first_index >= first_removed) {
+            self.list.pop();
+        }
+        self.broken = true;
+    }
+
+    /// Removes the places in editlogs before `segment`.
+    pub(crate) fn trim(&mut self, segment: u32) {
+        self.list.retain(|p| p.at.segment >= segment);
+    }
+
+    /// Notes a missing record, so that the next record gets a new place.
+    pub(crate) fn miss(&mut self) {
+        self.broken = true;
+    }
+
+    /// Returns the place from which to search for `index`, and the first index that this place does not cover.
+    pub(crate) fn find(&self, index: u64) -> Option<(Place, u64)> {
+        let next = self.list.partition_point(|p| p.first_index <= index);
+        let place = *self.list.get(next.checked_sub(1)?)?;
+        Some((place, self.list.get(next).map_or(u64::MAX, |p| p.first_index)))
+    }
+}
+
+/// The changes that one editlog makes to the log of the editlogs before it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SegmentLog {
+    /// The index from which the editlog first truncates the log, if it does.
+    pub(crate) removes_from: Option<u64>,
+    /// The records that it then appends.
+    pub(crate) ids: LogIds,
+    /// The places of these records.
+    pub(crate) places: Places,
+    /// The highest known committed end.
+    pub(crate) committed_end: u64,
+}
+
+impl SegmentLog {
+    pub(crate) fn push(&mut self, id: LogId, at: Position) {
+        self.ids.push(id);
+        self.places.note(id.index, at);
+    }
+
+    /// Notes a record that can't be read. It keeps its index, so that later records keep theirs.
+    pub(crate) fn miss(&mut self, id: LogId) {
+        self.ids.push(id);
+        self.places.miss();
+    }
+
+    /// Whether the records of `patch` may come next. `before` is the log before this editlog.
+    pub(crate) fn takes_all(&self, before: &LogIds, patch: &Patch) -> bool {
+        let ids = || patch.records.iter().map(|(id, _)| *id);
+        let dense = ids()
+            .zip(ids().skip(1))
+            .all(|(a, b)| b.index == a.index + 1 && b.term >= a.term);
+        dense && ids().next().is_none_or(|first| self.takes(before, first))
+    }
+
+    pub(crate) fn truncate(&mut self, first_removed: u64) {
+        self.removes_from = Some(self.removes_from.map_or(first_removed, |r| r.min(first_removed)));
+        self.ids.truncate(first_removed);
+        self.places.truncate(first_removed);
+    }
+
+    /// Returns the index after the last live record. `before` is the log before this editlog.
+    pub(crate) fn next_index(&self, before: &LogIds) -> u64 {
+        if self.ids.runs.is_empty() {
+            self.removes_from
+                .map_or(before.end, |removed| removed.min(before.end))
+        } else {
+            self.ids.end
+        }
+    }
+
+    /// Whether a record with this id may come next in this editlog. `before` is the log before this editlog.
+    pub(crate) fn takes(&self, before: &LogIds, id: LogId) -> bool {
+        if !self.ids.runs.is_empty() {
+            return self.ids.takes(id);
+        }
+        let Some(removed) = self.removes_from else {
+            return before.takes(id);
+        };
+        match removed
+            .checked_sub(1)
+            .and_then(|i| before.get(i.min(before.end.saturating_sub(1))))
+        {
+            Some(last) => id.index == last.index + 1 && id.term >= last.term,
+            None => true,
+        }
+    }
+}
+
+/// The index of the whole log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogIndex {
+    pub(crate) ids: LogIds,
+    pub(crate) places: Places,
+    pub(crate) committed_end: u64,
+}
+
+impl LogIndex {
+    /// Applies the next editlog to the index. Returns `false` and changes nothing if the editlog does not continue the log.
+    #[must_use]
+    pub(crate) fn absorb(&mut self, segment: &SegmentLog) -> bool {
+        let mut ids = self.ids.clone();
+        if let Some(from) = segment.removes_from {
+            ids.truncate(from);
+        }
+        for (i, run) in segment.ids.runs.iter().enumerate() {
+            let end = segment
+                .ids
+                .runs
+                .get(i + 1)
+                .map_or(segment.ids.end, |next| next.first_index);
+            let first = LogId {
+                term: run.term,
+                leader: run.leader,
+                index: run.first_index,
+            };
+            if end <= run.first_index || !ids.takes(first) {
+                return false;
+            }
+            ids.push(first);
+            ids.end = end;
+        }
+        self.ids = ids;
+        if let Some(from) = segment.removes_from {
+            self.places.truncate(from);
+        }
+        self.places.list.extend_from_slice(&segment.places.list);
+        self.places.broken = true;
+        self.committed_end = self.committed_end.max(segment.committed_end);
+        true
+    }
+}

@@ -1,0 +1,289 @@
+//! Defines merged files, which hold adjacent sealed editlogs, unchanged byte for byte.
+//!
+//! A merged file begins with a table of its editlogs. A `contents-` file holds a copy of the table, so either copy may be corrupted or
+//! lost. Each editlog is read, checked and repaired as if it had its own file. Records keep their positions, so no checksum changes.
+
+use super::file::{self, BESIDE_PREFIX, range_of};
+use super::layout::{Lies, Part};
+use crate::record::error::{Failure, OpenError, from_failure};
+use crate::record::format::{
+    FORMAT_VERSION, HEADER_FRONT_BYTES, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, check_block,
+    get_u32, get_u64, put_u32, put_u64, seal_block,
+};
+use redoubt_env::files::{Files, Mode, is_unreadable};
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const MAGIC: [u8; 8] = *b"RDBTMERG";
+/// The table and each editlog begin at a multiple of this.
+const ALIGN: u64 = SEGMENT_HEADER_BYTES as u64;
+const ENTRIES_AT: usize = 24;
+const ENTRY_BYTES: usize = 16 + HEADER_FRONT_BYTES;
+/// The maximum number of editlogs in one file.
+pub(crate) const MEMBERS_MAX: usize = 1024;
+
+/// One editlog of a merged file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) header: SegmentHeader,
+    /// Checksum of the header's block.
+    pub(crate) header_crc: u32,
+    /// The editlog's length, according to the next editlog's header. Any later bytes of its original file are not part of the log.
+    pub(crate) bytes: u32,
+}
+
+/// The table of a merged file: one or more editlogs with consecutive numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Merged {
+    members: Vec<Member>,
+}
+
+fn table_bytes(members: usize) -> usize {
+    (ENTRIES_AT + members * ENTRY_BYTES + 4).next_multiple_of(ALIGN as usize)
+}
+
+/// Returns the number of editlogs that a table claims, or 0 if that number is impossible.
+fn count(table: &[u8]) -> usize {
+    let count = table.get(..ENTRIES_AT).map_or(0, |b| get_u32(b, 12)) as usize;
+    if count > MEMBERS_MAX { 0 } else { count }
+}
+
+impl Merged {
+    /// Returns `None` if `members` is empty or too long, if their numbers are not consecutive, or if one is shorter than a header.
+    pub(crate) fn new(members: Vec<Member>) -> Option<Self> {
+        let first = members.first()?.header.segment;
+        let dense = (u64::from(first)..)
+            .zip(&members)
+            .all(|(n, m)| n == u64::from(m.header.segment) && m.bytes >= SEGMENT_HEADER_BYTES);
+        (dense && members.len() <= MEMBERS_MAX).then_some(Merged { members })
+    }
+
+    /// Returns the editlogs' numbers.
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u32> {
+        self.members.iter().map(|m| m.header.segment)
+    }
+
+    /// Returns the numbers of the first and the last editlog.
+    pub(crate) fn range(&self) -> (u32, u32) {
+        let number = |m: Option<&Member>| m.map_or(0, |m| m.header.segment);
+        (number(self.members.first()), number(self.members.last()))
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut b = vec![0; table_bytes(self.members.len())];
+        b[..8].copy_from_slice(&MAGIC);
+        put_u32(&mut b, 8, FORMAT_VERSION);
+        put_u32(&mut b, 12, self.members.len() as u32);
+        for (member, at) in self.members.iter().zip((ENTRIES_AT..).step_by(ENTRY_BYTES)) {
+            put_u64(&mut b, at, member.bytes.into());
+            put_u32(&mut b, at + 8, member.header_crc);
+            b[at + 16..at + ENTRY_BYTES].copy_from_slice(&member.header.encode_front());
+        }
+        seal_block(&mut b);
+        b
+    }
+
+    /// Decodes the output of [`Merged::encode`], and ignores any bytes after it.
+    pub(crate) fn decode(b: &[u8]) -> Result<Self, HeaderError> {
+        let count = count(b);
+        let bytes = table_bytes(count);
+        let b = b.get(..bytes).ok_or(HeaderError::Damaged)?;
+        check_block(b, bytes, &MAGIC)?;
+        let member = |at: usize| {
+            Some(Member {
+                header: SegmentHeader::decode_front(&b[at + 16..at + ENTRY_BYTES])?,
+                header_crc: get_u32(b, at + 8),
+                bytes: u32::try_from(get_u64(b, at)).ok()?,
+            })
+        };
+        let at = (ENTRIES_AT..).step_by(ENTRY_BYTES).take(count);
+        let members = at.map(member).collect::<Option<Vec<_>>>();
+        members.and_then(Merged::new).ok_or(HeaderError::Damaged)
+    }
+
+    /// Returns each editlog with its part of the file.
+    fn parts(&self) -> impl Iterator<Item = (&Member, Part)> {
+        let mut from = table_bytes(self.members.len()) as u64;
+        self.members.iter().map(move |member| {
+            let part = Part {
+                from,
+                bytes: member.bytes,
+            };
+            from = part.end().next_multiple_of(ALIGN);
+            (member, part)
+        })
+    }
+
+    /// Returns each editlog with its location, for a merged file in `dir`.
+    pub(crate) fn lie(&self, dir: &Path) -> impl Iterator<Item = (&Member, Lies)> {
+        let path: Arc<Path> = path_of(dir, self.range()).into();
+        self.parts().map(move |(member, part)| {
+            let (path, part) = (path.clone(), Some(part));
+            (member, Lies { path, part })
+        })
+    }
+
+    /// Returns the length of the merged file.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        let last = self.parts().last();
+        last.map_or(0, |(_, part)| part.end().next_multiple_of(ALIGN))
+    }
+
+    /// Durably publishes the `contents-` file, which holds the copy of the table.
+    pub(crate) fn write_beside(&self, files: &dyn Files, dir: &Path) -> Result<(), Failure> {
+        let path = beside(dir, self.range());
+        let table = self.encode();
+        let made = file::publish_as(files, dir, &path, None, |file| {
+            file.write_at(&[IoSlice::new(&table)], 0)
+                .map_err(Failure::new("write", &path))
+        });
+        made.map(drop)
+    }
+}
+
+/// Returns the path of the merged file for this range of editlogs.
+pub(crate) fn path_of(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
+    dir.join(format!("{}{first:010}-{last:010}", file::PREFIX))
+}
+
+/// Returns the path of the `contents-` file for this range of editlogs.
+pub(crate) fn beside(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
+    dir.join(format!("{BESIDE_PREFIX}{first:010}-{last:010}"))
+}
+
+/// The state in which a merged file was found on disk.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub(crate) merged: Merged,
+    /// The file's length, or `None` if the file is missing.
+    file_bytes: Option<u64>,
+    /// Whether the table in the merged file is damaged or missing.
+    front_is_spoilt: bool,
+    /// Whether the `contents-` file is damaged or missing.
+    beside_is_spoilt: bool,
+}
+
+/// Reads the table at the start of `path`. Returns the table unless it is damaged or missing, and the file's length if the file exists.
+fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>), OpenError> {
+    let io = |verb| OpenError::io(verb, path);
+    let file = match files.open(path, Mode::Read) {
+        Ok(file) => file,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok((None, None)),
+        Err(e) => return Err(io("open")(e)),
+    };
+    let len = match file.len() {
+        Err(e) if is_unreadable(&e) => 0,
+        len => len.map_err(io("measure"))?,
+    };
+    let front = |bytes: usize| {
+        let mut front = vec![0; bytes];
+        match file.read_at(&mut front, 0) {
+            Ok(read) => front.truncate(read),
+            Err(e) if is_unreadable(&e) => front.clear(),
+            Err(e) => return Err(io("read")(e)),
+        }
+        Ok(front)
+    };
+    // The first block gives the table's length. Read no further, so that damage after the table does not affect it.
+    let mut table = front(ALIGN as usize)?;
+    let bytes = table_bytes(count(&table));
+    if bytes > ALIGN as usize {
+        table = front(bytes)?;
+    }
+    match Merged::decode(&table) {
+        Ok(merged) => Ok((Some(merged), Some(len))),
+        Err(HeaderError::Damaged) => Ok((None, Some(len))),
+        Err(HeaderError::Version(found)) => Err(OpenError::Version {
+            path: path.to_owned(),
+            found,
+            supported: FORMAT_VERSION,
+        }),
+    }
+}
+
+/// Parses the range of editlogs from the path of a merged file or a `contents-` file.
+pub(crate) fn range_at(path: &Path) -> Option<(u32, u32)> {
+    range_of(path.file_name()?.to_str()?)
+}
+
+/// Returns the ranges of the merged files and `contents-` files among `names`, shortest range first.
+pub(crate) fn ranges(names: &[String]) -> Vec<(u32, u32)> {
+    let mut ranges: Vec<_> = names.iter().filter_map(|n| range_of(n)).collect();
+    ranges.sort_unstable_by_key(|(first, last)| (last - first, *first));
+    ranges.dedup();
+    ranges
+}
+
+/// Reads both tables of the merged file for `range`.
+///
+/// # Errors
+/// When a file can't be read or has an unknown version. [`OpenError::Rot`] if both copies of the table are damaged or missing.
+pub(crate) fn find_one(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<Found, OpenError> {
+    let path = path_of(dir, range);
+    let of_this = |m: &Merged| m.range() == range;
+    let (front, file_bytes) = read(files, &path)?;
+    let (besides, _) = read(files, &beside(dir, range))?;
+    let (front, besides) = (front.filter(of_this), besides.filter(of_this));
+    let (front_is_spoilt, beside_is_spoilt) = (front.is_none(), besides.is_none());
+    let merged = front.or(besides).ok_or(OpenError::Rot {
+        path,
+        segment: range.0,
+        position: 0,
+        index: 0,
+    })?;
+    Ok(Found {
+        merged,
+        file_bytes,
+        front_is_spoilt,
+        beside_is_spoilt,
+    })
+}
+
+impl Found {
+    /// Returns the merged file's name.
+    pub(crate) fn name(&self) -> String {
+        let path = path_of(Path::new(""), self.merged.range());
+        path.display().to_string()
+    }
+
+    /// Whether the file is long enough to hold all of `part`.
+    pub(crate) fn has(&self, part: Part) -> bool {
+        self.file_bytes.is_some_and(|len| part.end() <= len)
+    }
+
+    /// Whether the file is long enough to hold all of its editlogs.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.merged.parts().all(|(_, part)| self.has(part))
+    }
+
+    /// Whether a copy of the table is damaged or missing.
+    pub(crate) fn is_spoilt(&self) -> bool {
+        self.front_is_spoilt || self.beside_is_spoilt
+    }
+
+    /// Rewrites each damaged or missing copy of the table. The copy in the merged file is overwritten in place: a crash can only leave it
+    /// damaged, as it was before.
+    pub(crate) fn mend(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
+        if self.front_is_spoilt {
+            let path = path_of(dir, self.merged.range());
+            let file = files
+                .open(&path, Mode::Write)
+                .map_err(OpenError::io("open", &path))?;
+            file.write_at(&[IoSlice::new(&self.merged.encode())], 0)
+                .map_err(Failure::new("write", &path))
+                .and_then(|()| file::sync(&*file, &path))
+                .map_err(from_failure)?;
+        }
+        if self.beside_is_spoilt {
+            self.merged.write_beside(files, dir).map_err(from_failure)?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the merged file for `range` and its `contents-` file. The removal is durable once the directory is synced.
+pub(crate) fn remove(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<(), Failure> {
+    file::remove(files, &path_of(dir, range))?;
+    file::remove(files, &beside(dir, range))
+}

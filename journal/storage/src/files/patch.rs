@@ -1,0 +1,426 @@
+//! Stores patches, which hold the records that a repair fetched to replace corrupt ones.
+//!
+//! No byte of an editlog is written twice, so a repaired range stays damaged. A separate file holds the records of that range, the position
+//! where reading stops, and the position where it resumes. A patch exists whole or not at all, and fits only one place in one editlog. It
+//! has the format of an editlog whose number has the highest bit set, so one reader handles both.
+//!
+//! A damaged patch is ignored. Its gap is then open again, and a new patch closes it.
+
+use super::file::{self, PATCH_BIT};
+use crate::record::error::{Failure, OpenError};
+use crate::record::format::{
+    Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, checksum,
+};
+use crate::record::image::{Cursor, Image, record_at};
+use crate::record::model::{LogId, LogRecord, RecordKind};
+use redoubt_env::files::{Files, Mode};
+use redoubt_types::NodeId;
+use std::collections::BTreeMap;
+use std::io::IoSlice;
+use std::path::Path;
+
+/// The leader in the id of a blank that fills the index of a truncated record. No node wrote such a record, and it must never be served.
+pub const NOBODY: u64 = u64::MAX;
+/// The leader in the id of a missing record.
+pub(crate) const MISSING: u64 = u64::MAX - 1;
+
+/// An unreadable range of an editlog, with the facts that its repair needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The position where reading stopped, and the checksum that the record there had to link to.
+    pub(crate) from: Position,
+    pub(crate) from_link: u32,
+    /// The position in the same editlog where reading resumes, and the link of the record there.
+    pub(crate) resume: Cursor,
+    /// The editlog's generation.
+    pub(crate) generation: u64,
+    /// If the gap began with a truncation, the first index that it removed.
+    pub(crate) removes_from: Option<u64>,
+    /// The id of the last record before the gap.
+    pub(crate) last: Option<LogId>,
+    /// The first missing index.
+    pub(crate) first: u64,
+    /// The index after the last missing record. `None` if it is unknown, because only marks follow the gap.
+    pub(crate) end: Option<u64>,
+    /// The committed end according to the records before the gap.
+    pub(crate) committed_end: u64,
+    /// The term of the first record that was written after the gap, in any editlog, even if it was truncated later.
+    pub(crate) next_term: Option<u64>,
+    /// The lowest term of all records that were written after the gap.
+    pub(crate) lowest_term: Option<u64>,
+    /// The index from which the log was truncated after the gap was written.
+    pub(crate) removed_from: Option<u64>,
+    /// The id of the record before [`Gap::first_wanted`].
+    pub(crate) before: Option<LogId>,
+    /// Whether the log has an earlier gap.
+    pub(crate) behind_another: bool,
+    /// Whether the file may have been shortened here or is lost, so that the gap's length is unknown.
+    pub(crate) cut_short: bool,
+}
+
+impl Gap {
+    /// Returns the maximum number of records that fit in the gap.
+    pub(crate) fn room(&self) -> u64 {
+        u64::from(self.resume.offset.saturating_sub(self.from.offset) / RECORD_HEADER_BYTES)
+    }
+
+    /// Returns where the gap begins: the editlog's number and the byte offset in it.
+    pub fn place(&self) -> (u32, u32) {
+        (self.from.segment, self.from.offset)
+    }
+
+    /// Returns the first index to fetch from a peer. No earlier record is missing, but the gap may have contained a truncation of earlier
+    /// records. The peer's record before this index must therefore be [`Gap::before`].
+    pub fn first_wanted(&self) -> u64 {
+        self.removed_from.map_or(self.first, |r| r.min(self.first))
+    }
+
+    /// Returns the index after the last record to fetch. If the number of missing records is unknown, it includes all records below the
+    /// current `committed_end` that could fit in the gap.
+    pub fn end_wanted(&self, committed_end: impl FnOnce() -> u64) -> u64 {
+        let end = self.end.unwrap_or_else(|| {
+            let room = match self.cut_short {
+                true => u64::MAX,
+                false => self.room(),
+            };
+            committed_end()
+                .min(self.first.saturating_add(room))
+                .max(self.first)
+        });
+        self.removed_from
+            .map_or(end, |r| r.min(end))
+            .max(self.first_wanted())
+    }
+
+    /// Describes the damaged editlog and the missing records for a message. It names no file, because the editlog may be in a merged one.
+    pub fn describe(&self) -> String {
+        let records = match self.end {
+            Some(end) if end == self.first => "no record, or a removal".to_owned(),
+            Some(end) if end == self.first + 1 => format!("record {}", self.first),
+            Some(end) => format!("records {} to {}", self.first, end - 1),
+            None => format!("whatever followed record {}", self.first.saturating_sub(1)),
+        };
+        format!(
+            "editlog {} is damaged at byte {}: {records}",
+            self.from.segment, self.from.offset
+        )
+    }
+
+    /// Whether the gap runs to the end of a file that may have been shortened. Only the maximum file size then limits its length.
+    pub fn is_cut_short(&self) -> bool {
+        self.cut_short
+    }
+
+    /// Whether only a quorum can determine how many records are missing.
+    pub fn is_open_ended(&self) -> bool {
+        self.end.is_none()
+    }
+
+    /// Returns the id of the record before [`Gap::first_wanted`], or `None` at the log's beginning.
+    pub fn before(&self) -> Option<LogId> {
+        self.before
+    }
+
+    /// Whether [`Gap::stepped_back`] is allowed. It is not while an earlier gap is open. That gap may have contained the truncation that
+    /// explains why the records before this gap differ.
+    pub fn may_step_back(&self) -> bool {
+        !self.behind_another
+    }
+
+    /// Returns this gap, extended back to `index`, where this node's record differs from the committed record. `term` is the committed
+    /// record's term, and `before` is the record before `index`.
+    ///
+    /// If `term` is higher than a term after the gap, the whole range was truncated later. Otherwise the gap began with a truncation down
+    /// to `index`.
+    #[must_use]
+    pub fn stepped_back(mut self, index: u64, term: u64, before: Option<LogId>) -> Gap {
+        if self.is_later(term) {
+            self.removed_from = Some(index);
+        } else {
+            (self.first, self.removes_from, self.last) = (index, Some(index), before);
+        }
+        self.before = before;
+        self
+    }
+
+    /// Whether a committed record of `term` proves that this node's log was later truncated from that record's index on. It does if a
+    /// record after the gap has a lower term. That record could only have been written after the committed record was removed, whether its
+    /// index is higher or the same.
+    pub fn is_later(&self, term: u64) -> bool {
+        self.lowest_term.is_some_and(|behind| term > behind)
+    }
+
+    /// Returns this gap, noting that the missing records from `index` on were truncated later.
+    #[must_use]
+    pub fn removed_from(mut self, index: u64) -> Gap {
+        self.removed_from = self.removed_from.into_iter().chain([index]).min();
+        self
+    }
+
+    /// Returns this gap with the same later truncation as `other`.
+    #[must_use]
+    pub fn removed_as(mut self, other: &Gap) -> Gap {
+        self.removed_from = other.removed_from;
+        self
+    }
+
+    /// Whether the preceding record is missing too, so that another gap must be closed first.
+    pub fn waits(&self) -> bool {
+        self.before.is_some_and(|id| id.leader == MISSING)
+    }
+
+    /// Returns the term of all missing records, if the records on both sides of the gap have the same term. Any node's record with that
+    /// term and index is then the missing one, committed or not. A log that has a term's later record has all of its earlier ones, so the
+    /// gap held no truncation and no other term.
+    pub fn term(&self) -> Option<u64> {
+        let before = self.before.map(|id| id.term);
+        before.filter(|term| self.next_term == Some(*term) && self.removed_from.is_none())
+    }
+}
+
+/// The contents of a patch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Patch {
+    pub(crate) number: u32,
+    /// The generation of the patch's own file.
+    pub(crate) file_generation: u64,
+    pub(crate) from: Position,
+    pub(crate) from_link: u32,
+    pub(crate) resume: Cursor,
+    /// The generation of the patched editlog.
+    pub(crate) generation: u64,
+    /// The index from which the patch first truncates the log, if it does.
+    pub(crate) removes_from: Option<u64>,
+    /// The records, with their positions in the patch's file. A record that is still missing has no position.
+    pub(crate) records: Vec<(LogId, Option<Position>)>,
+}
+
+impl Patch {
+    /// Returns a stand-in patch for the open `gap`. Its ids belong to no real record, but they let the records after the gap be read.
+    pub(crate) fn of_gap(gap: &Gap) -> Patch {
+        let term = gap.last.map_or(0, |id| id.term);
+        let missing = gap.first..gap.end.unwrap_or(gap.first);
+        let id = |index| LogId {
+            term,
+            leader: MISSING,
+            index,
+        };
+        Patch {
+            number: 0,
+            file_generation: 0,
+            from: gap.from,
+            from_link: gap.from_link,
+            resume: gap.resume,
+            generation: gap.generation,
+            removes_from: gap.removes_from,
+            records: missing.map(|index| (id(index), None)).collect(),
+        }
+    }
+}
+
+/// A set of patches, in which the newest patch for each place counts. They are indexed by place, because a failing disk may need many
+/// patches, and each is looked up often.
+#[derive(Debug, Default)]
+pub(crate) struct Patches {
+    list: Vec<Patch>,
+    by_place: BTreeMap<(u64, Position, u32), usize>,
+}
+
+impl Patches {
+    /// Adds a patch that is newer than all others.
+    pub(crate) fn push(&mut self, patch: Patch) {
+        let place = (patch.generation, patch.from, patch.from_link);
+        self.by_place.insert(place, self.list.len());
+        self.list.push(patch);
+    }
+
+    /// Removes and returns the patches of editlogs before `segment`.
+    pub(crate) fn take_before(&mut self, segment: u32) -> Vec<Patch> {
+        let all = std::mem::take(self).list.into_iter();
+        let (stale, kept) = all.partition(|p| p.from.segment < segment);
+        let kept: Vec<Patch> = kept;
+        kept.into_iter().for_each(|patch| self.push(patch));
+        stale
+    }
+
+    /// Returns the patch that continues an editlog of `generation` at `at`, after a record with the checksum `link`.
+    pub(crate) fn continuing(&self, generation: u64, at: Position, link: u32) -> Option<&Patch> {
+        let found = self.by_place.get(&(generation, at, link))?;
+        self.list.get(*found)
+    }
+
+    /// Whether `segment` has any patch.
+    pub(crate) fn any_in(&self, segment: u32) -> bool {
+        self.list.iter().any(|p| p.from.segment == segment)
+    }
+
+    /// Returns all patches, oldest first.
+    pub(crate) fn all(&self) -> &[Patch] {
+        &self.list
+    }
+}
+
+/// Durably publishes a patch that fills `gap` with `records`.
+pub(crate) fn write(
+    files: &dyn Files,
+    dir: &Path,
+    (number, file_generation): (u32, u64),
+    node: NodeId,
+    gap: &Gap,
+    records: &[LogRecord],
+) -> Result<(), Failure> {
+    let number = number | PATCH_BIT;
+    let path = file::path_of(dir, number);
+    let header = SegmentHeader {
+        segment: number,
+        generation: file_generation,
+        node: node.get(),
+        follows: Follows::Gap,
+        previous_end: gap.from,
+        previous_link: gap.from_link,
+        durable: Position {
+            segment: gap.from.segment,
+            offset: gap.resume.offset,
+        },
+        next_index: gap.first,
+        before: None,
+    };
+    let (mut block, crc) = header.encode();
+    let mut end = Cursor::start(crc);
+    let from_here = records.last().map_or(gap.first, |r| r.id.index + 1);
+    let next_index = gap.end.unwrap_or(from_here).max(from_here);
+    let last = LogId {
+        term: gap.resume.link.into(),
+        leader: gap.generation,
+        index: next_index,
+    };
+    // Records that were truncated later may exist on no node. Blanks fill their indexes.
+    let term = records.last().map(|r| r.id).or(gap.last).map_or(0, |id| id.term);
+    let filler = (from_here..next_index).map(|index| {
+        let id = LogId {
+            term,
+            leader: NOBODY,
+            index,
+        };
+        (Kind::Log(RecordKind::Blank), id, &[][..])
+    });
+    let removal = gap.removes_from.map(|index| {
+        let id = LogId {
+            term: 0,
+            leader: 0,
+            index,
+        };
+        (Kind::Truncate, id, &[][..])
+    });
+    let all = removal
+        .into_iter()
+        .chain(records.iter().map(|r| (Kind::Log(r.kind), r.id, &r.payload[..])))
+        .chain(filler)
+        .chain([(Kind::Seal, last, &[][..])]);
+    file::publish(files, dir, number, None, |file| {
+        let mut written = 0;
+        for (kind, id, payload) in all {
+            let at = Position {
+                segment: number,
+                offset: end.offset,
+            };
+            let record = RecordHeader {
+                kind,
+                payload_bytes: payload.len() as u32,
+                payload_crc: checksum(file_generation, at, payload),
+                term: id.term,
+                leader: id.leader,
+                index: id.index,
+                durable: Position {
+                    segment: 0,
+                    offset: 0,
+                },
+                committed_end: 0,
+                link: end.link,
+            };
+            let (head, link) = record.encode(file_generation, at);
+            block.extend_from_slice(&head);
+            block.extend_from_slice(payload);
+            let offset = u64::from(at.offset) + record.span();
+            block.resize((offset - written) as usize, 0);
+            file.write_at(&[IoSlice::new(&block)], written)
+                .map_err(Failure::new("write", &path))?;
+            written = offset;
+            block.clear();
+            end = Cursor {
+                offset: u32::try_from(offset).map_err(|_| Failure::too_large(&path))?,
+                link,
+            };
+        }
+        Ok(())
+    })
+    .map(drop)
+}
+
+/// Returns the intact patches in `dir`, oldest first, and the highest number of any patch file.
+pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patches, u32), OpenError> {
+    let names = files.list(dir).map_err(OpenError::io("list", dir))?;
+    let (mut patches, mut highest) = (Patches::default(), 0);
+    for number in names.iter().filter_map(|n| file::patch_of(n)) {
+        highest = number & !PATCH_BIT;
+        let path = file::path_of(dir, number);
+        let file = files
+            .open(&path, Mode::Read)
+            .map_err(OpenError::io("open", &path))?;
+        let bytes = file::read_what_can_be(&*file, &path)?;
+        match decode(&bytes, number, node) {
+            Some(patch) => patches.push(patch),
+            None => tracing::warn!(patch = %path.display(), "a patch is damaged itself, and counts as none"),
+        }
+    }
+    Ok((patches, highest))
+}
+
+fn decode(bytes: &[u8], number: u32, node: NodeId) -> Option<Patch> {
+    let (header, crc) = SegmentHeader::decode(bytes.get(..SEGMENT_HEADER_BYTES as usize)?).ok()?;
+    if header.segment != number || header.node != node.get() || header.follows != Follows::Gap {
+        return None;
+    }
+    let image = Image::new(&header, crc, bytes);
+    let mut end = Cursor::start(crc);
+    let (mut removes_from, mut records) = (None, Vec::new());
+    loop {
+        let at = Position {
+            segment: number,
+            offset: end.offset,
+        };
+        let (record, link) = record_at(&image, at).filter(|(r, _)| r.link == end.link)?;
+        let id = LogId {
+            term: record.term,
+            leader: record.leader,
+            index: record.index,
+        };
+        match record.kind {
+            Kind::Log(_) => records.push((id, Some(at))),
+            Kind::Seal => {
+                if header.durable.offset <= header.previous_end.offset {
+                    return None;
+                }
+                return Some(Patch {
+                    number,
+                    file_generation: header.generation,
+                    from: header.previous_end,
+                    from_link: header.previous_link,
+                    resume: Cursor {
+                        offset: header.durable.offset,
+                        link: u32::try_from(id.term).ok()?,
+                    },
+                    generation: id.leader,
+                    removes_from,
+                    records,
+                });
+            }
+            Kind::Truncate if end.offset == SEGMENT_HEADER_BYTES => removes_from = Some(id.index),
+            Kind::Truncate | Kind::Mark => return None,
+        }
+        end = Cursor {
+            offset: at.offset + record.span() as u32,
+            link,
+        };
+    }
+}

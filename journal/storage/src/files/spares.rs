@@ -1,0 +1,440 @@
+//! Reserves disk space (H4), so that a full disk stops new data long before it stops the log.
+//!
+//! Future editlogs are created in advance as *spares*: preallocated files of zeros. Writing to a spare needs no further space. A
+//! copy-on-write file system such as btrfs or ZFS can still run out of space there, which is an ordinary failed write. A spare becomes an
+//! editlog when it gets a header.
+//!
+//! Space is *low* when spares can't be made, or not as fast as they are used. The node must then stop admitting data, and the reserve is
+//! left for elections, leases and other entries that keep the log alive. Space is *none* when the reserve runs out too.
+//!
+//! A file that the log no longer needs is zeroed and becomes a spare. A log that removes as much as it writes therefore neither allocates
+//! nor frees space.
+//!
+//! Only the next base frees disk space, and it must be written first (H4). Spares therefore leave enough free space for that base, if the
+//! disk has that much ([`NextBase`]).
+//!
+//! An essential call may still find no space (`patient.rs`). Spares are then removed for it, and no new ones are made until it succeeds.
+//! The log can be trimmed meanwhile, because the next beginning has its own small spare, [`FOR_BEGINNING`].
+
+mod provide;
+
+use super::file;
+use crate::mutex::lock;
+use crate::record::error::Failure;
+use crate::record::model::{Execution, Options};
+use crate::workers::Duty;
+use redoubt_env::Env;
+use redoubt_env::files::{File, Files, Mode, is_no_room, set_aside};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+
+const PREFIX: &str = "spare-";
+const USED_PREFIX: &str = "used-";
+/// The spare that holds the log's next beginning if the disk has no space for a new file.
+const FOR_BEGINNING: &str = "spare-beginning";
+/// The size of the beginning's spare, unless editlogs are smaller. It holds the state twice. A thousand events and the data that identifies
+/// retries take 100 KB.
+const FOR_BEGINNING_BYTES: u64 = 512 * 1024;
+/// How long a call that found no space waits before its retry.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// The extra bytes that are preallocated for an editlog. Marks, truncations and a seal may follow its last record.
+const MARKS_BYTES: u64 = 4096;
+/// The maximum number of spares, regardless of the sizes of editlogs and the reserve.
+const SPARES_MAX: u64 = 64;
+
+/// How much space a log has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Room {
+    /// The reserve is complete.
+    #[default]
+    Plenty,
+    /// No more spares can be made in time. Data MUST NOT be admitted, so that the reserve is left for control entries.
+    Low,
+    /// Even a batch of control entries may not fit. Entries MUST NOT be appended.
+    None,
+}
+
+/// An estimate of the space that the next base will need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NextBase {
+    /// The minimum, in bytes. If less is free, the base can't fit anyway, and the log may use the space.
+    pub at_least: u64,
+    /// The maximum, in bytes. It is never below `at_least`.
+    pub at_most: u64,
+}
+
+impl NextBase {
+    /// Whether the log may take `bytes` of the `free` bytes.
+    const fn spares(self, bytes: u64, free: u64) -> bool {
+        free < self.at_least || free >= self.at_most.saturating_add(bytes)
+    }
+}
+
+/// A file that can become an editlog.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Spare {
+    pub(crate) path: PathBuf,
+    /// The number of bytes that are filled with zeros. The rest is only preallocated.
+    pub(crate) filled: u64,
+}
+
+#[derive(Default)]
+struct State {
+    /// The length of each spare, by its number.
+    spares: BTreeMap<u32, u64>,
+    /// The number of a former editlog that is being recycled, and how many of its bytes are zeroed.
+    used: Option<(u32, u64)>,
+    /// The next spare's number. No number is reused, because a spare that the writer has taken may still have its old name.
+    next: u32,
+    /// Whether the last attempt to make a spare failed.
+    refused: bool,
+    /// Whether the disk has refused a request since space was last plentiful.
+    was_full: bool,
+    /// The free bytes in the active editlog.
+    active_left: u64,
+    has_large_batches: bool,
+    next_base: NextBase,
+    /// Whether the spare for the next beginning exists.
+    for_beginning: bool,
+    /// Whether an essential call has found no space. All space that is free or can be freed goes to that call.
+    is_claimed: bool,
+    /// Whether that call is waiting for space.
+    is_starved: bool,
+    /// Whether such a call may wait. It may not during the log's start or shutdown.
+    waits: bool,
+    is_over: bool,
+}
+
+impl State {
+    /// Returns an unused number for a spare.
+    const fn number(&mut self) -> u32 {
+        self.next += 1;
+        self.next - 1
+    }
+}
+
+/// A log's spares, and the space that they reserve.
+pub(crate) struct Space {
+    files: Arc<dyn Files>,
+    dir: PathBuf,
+    segment_bytes: u64,
+    reserve_bytes: u64,
+    /// Whether a background thread makes spares.
+    is_provided: bool,
+    /// Held while a spare is filled or taken, so that no zeros are written to a spare that has become an editlog. It is locked before
+    /// `state`. `state` is never held during I/O, because the writer locks it for every batch.
+    filling: Mutex<()>,
+    state: Mutex<State>,
+    /// A call that found no space waits here.
+    taken: Condvar,
+    provider: Duty,
+    room: watch::Sender<Room>,
+}
+
+fn number_of(prefix: &str, name: &str) -> Option<u32> {
+    name.strip_prefix(prefix)?.parse().ok()
+}
+
+impl Space {
+    /// Takes over the existing spares in `dir`.
+    pub(crate) fn open(env: &Env, dir: &Path, options: &Options) -> io::Result<Space> {
+        let files = env.files();
+        let space = Space {
+            files: files.clone(),
+            dir: dir.to_owned(),
+            segment_bytes: options.segment_bytes.into(),
+            reserve_bytes: options.reserve_bytes,
+            is_provided: options.execution == Execution::Threads,
+            filling: Mutex::default(),
+            state: Mutex::default(),
+            taken: Condvar::new(),
+            provider: Duty::new(env),
+            room: watch::Sender::default(),
+        };
+        let mut found = BTreeMap::new();
+        let names = files.list(dir)?;
+        for number in names.iter().filter_map(|n| number_of(PREFIX, n)) {
+            let file = files.open(&space.path(number), Mode::Write)?;
+            // A restore from a backup may have dropped the preallocated blocks, or the editlog size may have changed.
+            let fits = match file.taken()? > options.segment_bytes as u64 + MARKS_BYTES {
+                true => file.len().and_then(|len| file.set_len(len)),
+                false => Ok(()),
+            };
+            let whole = fits
+                .and_then(|()| space.set_aside(&*file))
+                .and_then(|()| file.len());
+            match whole {
+                Ok(filled) if filled <= space.segment_bytes => drop(found.insert(number, filled)),
+                _ => files.remove(&space.path(number))?,
+            }
+        }
+        let mut used: Vec<u32> = names.iter().filter_map(|n| number_of(USED_PREFIX, n)).collect();
+        let highest = found.keys().chain(&used).max().copied();
+        // It is unknown how much of the file was zeroed, so start again.
+        let one = used.pop().map(|number| (number, 0));
+        for number in used {
+            files.remove(&space.used_path(number))?;
+        }
+        if space.is_provided {
+            // Make this spare before anything can need it.
+            space.provide_for_beginning();
+        }
+        {
+            let mut state = lock(&space.state);
+            state.next = highest.map_or(1, |number| number.saturating_add(1));
+            state.spares = found;
+            state.used = one;
+        }
+        Ok(space)
+    }
+
+    /// Returns the duty that is woken whenever [`Space::provide`] has work.
+    pub(crate) const fn provider(&self) -> &Duty {
+        &self.provider
+    }
+
+    fn used_path(&self, number: u32) -> PathBuf {
+        self.dir.join(format!("{USED_PREFIX}{number:010}"))
+    }
+
+    /// Returns a new path for an obsolete editlog, and the number to pass to [`Space::reuse`]. Returns `None` if no file can be recycled
+    /// now.
+    pub(crate) fn place_for_used(&self) -> Option<(u32, PathBuf)> {
+        let mut state = lock(&self.state);
+        if state.used.is_some() || state.is_claimed {
+            return None;
+        }
+        let number = state.number();
+        Some((number, self.used_path(number)))
+    }
+
+    /// Starts recycling the file that was moved to the path for `number`. The rename MUST be durable and the file MUST have no reader. It
+    /// is overwritten from now on, and under its old name it would be mistaken for an editlog.
+    pub(crate) fn reuse(&self, number: u32) {
+        lock(&self.state).used = Some((number, 0));
+        self.taken.notify_all();
+        self.provider.wake();
+    }
+
+    fn path(&self, number: u32) -> PathBuf {
+        self.dir.join(format!("{PREFIX}{number:010}"))
+    }
+
+    /// Returns the number of spares to keep: the next editlog, plus the reserve.
+    fn wanted(&self) -> usize {
+        let reserve = self.reserve_bytes.div_ceil(self.segment_bytes.max(1));
+        (1 + reserve).min(SPARES_MAX) as usize
+    }
+
+    /// Takes the spare with the most zeros. The caller turns it into an editlog or removes it.
+    pub(crate) fn take(&self) -> Option<Spare> {
+        let _not_filled = lock(&self.filling);
+        let mut state = lock(&self.state);
+        let number = *state.spares.iter().max_by_key(|(_, filled)| **filled)?.0;
+        let filled = state.spares.remove(&number)?;
+        self.tell(&mut state);
+        self.provider.wake();
+        Some(Spare {
+            path: self.path(number),
+            filled,
+        })
+    }
+
+    /// Notes that the active editlog has `left` free, preallocated bytes.
+    pub(crate) fn active_has(&self, left: u64) {
+        let mut state = lock(&self.state);
+        let half = self.segment_bytes / 2;
+        if left <= half && state.active_left > half {
+            self.provider.wake();
+        }
+        state.active_left = left;
+        self.tell(&mut state);
+    }
+
+    /// Notes whether the writer's batches are large. While they are, spares are not filled with zeros.
+    pub(crate) fn batches_are_large(&self, are_large: bool) {
+        if std::mem::replace(&mut lock(&self.state).has_large_batches, are_large) && !are_large {
+            self.provider.wake();
+        }
+    }
+
+    /// Preallocates all the space that an editlog needs.
+    pub(crate) fn set_aside(&self, segment: &dyn File) -> io::Result<()> {
+        let all = self.segment_bytes + MARKS_BYTES;
+        match set_aside(&*self.files, &self.dir, segment, all) {
+            // A file from an earlier version lacks the extra bytes, and is good enough.
+            Err(e) if is_no_room(e.kind()) && segment.taken()? >= self.segment_bytes => Ok(()),
+            done => done,
+        }
+    }
+
+    /// Sets how much free space to leave for the next base.
+    pub(crate) fn keep_for(&self, next_base: NextBase) {
+        lock(&self.state).next_base = next_base;
+    }
+
+    /// Takes the spare for the log's next beginning, if there is one.
+    pub(crate) fn take_for_beginning(&self) -> Option<PathBuf> {
+        let had = std::mem::take(&mut lock(&self.state).for_beginning);
+        self.provider.wake();
+        had.then(|| self.dir.join(FOR_BEGINNING))
+    }
+
+    /// Makes the spare for the next beginning, if there is space.
+    fn provide_for_beginning(&self) {
+        let path = self.dir.join(FOR_BEGINNING);
+        let bytes = FOR_BEGINNING_BYTES.min(self.segment_bytes);
+        let make = || {
+            let file = match self.files.open(&path, Mode::Write) {
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    // Check first. Otherwise every attempt on a full disk would create a name and remove it again.
+                    if self.files.volume(&self.dir)?.free < 2 * bytes {
+                        return Err(io::ErrorKind::StorageFull.into());
+                    }
+                    self.files.open(&path, Mode::CreateNew)?
+                }
+                opened => opened?,
+            };
+            set_aside(&*self.files, &self.dir, &*file, bytes)?;
+            file.sync_data()?;
+            self.files.sync_dir(&self.dir)
+        };
+        match make() {
+            Ok(()) => lock(&self.state).for_beginning = true,
+            // A later call makes the spare once there is more space.
+            Err(_) => drop(self.files.remove(&path)),
+        }
+    }
+
+    /// Whether the log can still take `bytes` of entries that free disk space, after it has stopped taking all others. Such entries may use
+    /// half of the reserve that was left at that point.
+    pub(crate) fn has_last_room(&self, bytes: u64) -> bool {
+        let state = lock(&self.state);
+        !state.is_starved && self.in_hand(&state) >= self.reserve_bytes / 4 + bytes
+    }
+
+    fn in_hand(&self, state: &State) -> u64 {
+        state.active_left + state.spares.len() as u64 * self.segment_bytes
+    }
+
+    /// Whether an essential call is waiting for space.
+    pub(crate) fn is_starved(&self) -> bool {
+        lock(&self.state).is_starved
+    }
+
+    /// Whether the disk refused the log's last request for space.
+    pub(crate) fn is_refused(&self) -> bool {
+        let state = lock(&self.state);
+        state.refused || state.is_starved
+    }
+
+    /// Lets calls that find no space wait from now on. See [`Space::makes_way`].
+    pub(crate) fn waits(&self) {
+        lock(&self.state).waits = true;
+    }
+
+    /// Ends all waits for space, because the log is shutting down.
+    pub(crate) fn ends(&self) {
+        let mut state = lock(&self.state);
+        (state.waits, state.is_over) = (false, true);
+        self.taken.notify_all();
+    }
+
+    /// Whether the log is shutting down.
+    pub(crate) fn is_over(&self) -> bool {
+        lock(&self.state).is_over
+    }
+
+    /// Removes a spare for a call that found no space. Without a spare, it waits a moment for others to free space. Returns `true` if the
+    /// call should retry, and `false` if it must fail.
+    ///
+    /// # Errors
+    /// When the removal fails for a reason other than a lack of space.
+    pub(crate) fn makes_way(&self) -> Result<bool, Failure> {
+        // Claim the space first. Otherwise a new spare would take the space that the old one frees.
+        lock(&self.state).is_claimed = true;
+        if let Some(spare) = self.take() {
+            match file::remove(&*self.files, &spare.path) {
+                Ok(()) => {
+                    tracing::warn!(
+                        "the disk is full: a spare segment makes way for what the log can't do without"
+                    );
+                    return Ok(true);
+                }
+                // On a copy-on-write file system, even a removal needs space.
+                Err(failure) if failure.is_for_want_of_room() => {}
+                Err(failure) => {
+                    lock(&self.state).is_claimed = false;
+                    return Err(failure);
+                }
+            }
+        }
+        let mut state = lock(&self.state);
+        if !state.waits {
+            state.is_claimed = false;
+            return Ok(false);
+        }
+        state.is_starved = true;
+        self.provider.wake();
+        self.tell(&mut state);
+        let woken = self.taken.wait_timeout(state, ASK_AGAIN);
+        let (mut state, _) = woken.unwrap_or_else(std::sync::PoisonError::into_inner);
+        state.is_claimed = state.waits;
+        Ok(state.waits)
+    }
+
+    /// Notes that the call that lacked space has finished.
+    pub(crate) fn found_room(&self) {
+        let mut state = lock(&self.state);
+        state.is_claimed = false;
+        state.is_starved = false;
+        self.provider.wake();
+        self.tell(&mut state);
+    }
+
+    fn tell(&self, state: &mut State) {
+        let in_hand = self.in_hand(state);
+        // One spare may be missing while its replacement is made.
+        let complete = state.spares.len() + 1 >= self.wanted();
+        let room = if state.is_starved {
+            Room::None
+        } else if complete && !state.refused {
+            Room::Plenty
+        } else if in_hand >= self.reserve_bytes / 2 {
+            Room::Low
+        } else {
+            Room::None
+        };
+        let changed = self.room.send_if_modified(|r| std::mem::replace(r, room) != room);
+        let was_full = state.was_full;
+        state.was_full = room != Room::Plenty && (was_full || state.refused || state.is_starved);
+        if changed {
+            match room {
+                Room::Plenty if was_full => tracing::info!("there is room on the disk again"),
+                Room::Plenty => {}
+                _ if state.is_starved => {
+                    tracing::error!("the disk is full: nothing is written until there is room");
+                }
+                _ if state.refused => {
+                    let next_base = state.next_base.at_most;
+                    tracing::error!(
+                        in_hand,
+                        next_base,
+                        ?room,
+                        "the disk is full: no data is admitted. What is left is kept for the next base"
+                    );
+                }
+                _ => tracing::debug!(in_hand, ?room, "spares are used faster than they are made"),
+            }
+        }
+    }
+
+    /// Returns a receiver that follows how much space the log has.
+    pub(crate) fn room(&self) -> watch::Receiver<Room> {
+        self.room.subscribe()
+    }
+}

@@ -1,0 +1,59 @@
+//! The storage of a journal node. The Raft log *is* the journal.
+//!
+//! The storage decides which data is durable, where it is stored, and what survives a crash. It gives four guarantees (H5, H7, H8):
+//!
+//! - Data that it acknowledged as durable is found again.
+//! - Truncated records never come back.
+//! - The vote never reverts to an earlier one.
+//! - No damaged byte is returned.
+//!
+//! It knows no consensus library, so terms and indexes are plain numbers here. docs/disk-format.md has the byte tables and the reasoning.
+
+// Each of these five uses only those above it.
+mod record;
+
+mod files;
+
+mod log;
+
+mod recovery;
+
+mod upkeep;
+
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod mutex;
+mod shared_disk;
+mod storage;
+#[cfg(test)]
+mod tests;
+pub mod workers;
+
+pub use files::damage::Rot;
+pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata};
+pub use files::patch::{Gap, NOBODY};
+pub use files::spares::{NextBase, Room};
+pub use log::tally::DiskTally;
+pub use log::write_queue::Done;
+pub use record::error::{Failure, OpenError, ReadError};
+pub use record::model::{
+    ClusterMembershipSeed, Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, RecordKind,
+    Recovered, SeedMember, Vote,
+};
+pub use recovery::open::{BASES, SEGMENT_BYTES_MAX};
+pub use shared_disk::SharedDisk;
+pub use storage::Storage;
+pub use upkeep::merge::Merging;
+pub use upkeep::salvage::Salvage;
+pub use upkeep::scrub::Checked;
+
+/// Whether decoders accept any checksum. Only a fuzz target does so, to reach the code behind the checksum.
+#[cfg(not(test))]
+const fn ignores_checksums() -> bool {
+    cfg!(fuzzing)
+}
+
+#[cfg(test)]
+fn ignores_checksums() -> bool {
+    fuzz::IGNORES_CHECKSUMS.get()
+}

@@ -1,0 +1,84 @@
+//! Keeps the newest records of the log in memory.
+//!
+//! A record is readable from the moment it is submitted, because the cache never evicts a record that is not yet in its file. The cache is
+//! pure.
+
+use crate::record::model::LogRecord;
+use std::collections::VecDeque;
+
+/// The newest records, consecutive up to the log's last record.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    /// Each record with a sequence number. The index would not do, because a truncation lets an index occur twice.
+    records: VecDeque<(u64, LogRecord)>,
+    bytes: u64,
+    pushed: u64,
+    written: u64,
+    /// The value of `written` at the last sweep.
+    swept: u64,
+}
+
+impl Cache {
+    /// Adds the log's next record. Returns the number to pass to [`Cache::written`] once the record is in its file.
+    pub(crate) fn push(&mut self, record: LogRecord) -> u64 {
+        self.bytes += record.payload.len() as u64;
+        self.pushed += 1;
+        self.records.push_back((self.pushed, record));
+        self.pushed
+    }
+
+    /// Removes every record from `first_removed` on.
+    pub(crate) fn truncate(&mut self, first_removed: u64) {
+        while self
+            .records
+            .back()
+            .is_some_and(|(_, r)| r.id.index >= first_removed)
+        {
+            let last = self.records.pop_back();
+            self.bytes -= last.map_or(0, |(_, r)| r.payload.len() as u64);
+        }
+    }
+
+    /// Notes that all records up to `number` are in their files. Evicts the oldest written records until at most `bytes_max` remain.
+    pub(crate) fn written(&mut self, number: u64, bytes_max: u64) {
+        self.written = self.written.max(number);
+        while self.bytes > bytes_max && self.records.front().is_some_and(|(n, _)| *n <= self.written) {
+            let evicted = self.records.pop_front();
+            self.bytes -= evicted.map_or(0, |(_, r)| r.payload.len() as u64);
+        }
+    }
+
+    /// Evicts the records that were already in their files at the last sweep. Returns whether any records remain.
+    pub(crate) fn sweep(&mut self) -> bool {
+        let old = self.records.partition_point(|(number, _)| *number <= self.swept);
+        let evicted = self.records.drain(..old);
+        self.bytes -= evicted.map(|(_, r)| r.payload.len() as u64).sum::<u64>();
+        self.records.shrink_to(2 * self.records.len());
+        self.swept = self.written;
+        !self.records.is_empty()
+    }
+
+    /// Returns the first cached index.
+    pub(crate) fn first_index(&self) -> Option<u64> {
+        self.records.front().map(|(_, r)| r.id.index)
+    }
+
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Returns `None` if `start` is
+    /// not cached.
+    pub(crate) fn get(&self, start: u64, end: u64, bytes_max: u64) -> Option<Vec<LogRecord>> {
+        let skip = start.checked_sub(self.first_index()?)? as usize;
+        if skip >= self.records.len() {
+            return None;
+        }
+        let mut bytes = 0;
+        let mut out = Vec::new();
+        for (_, r) in self.records.range(skip..).take_while(|(_, r)| r.id.index < end) {
+            bytes += r.payload.len() as u64;
+            if !out.is_empty() && bytes > bytes_max {
+                break;
+            }
+            out.push(r.clone());
+        }
+        Some(out)
+    }
+}

@@ -1,0 +1,346 @@
+//! Reads records that are no longer in memory.
+//!
+//! Every read verifies the checksum of every byte that it returns.
+
+use super::locate;
+use super::state::Shared;
+use crate::files::index::{Place, Places};
+use crate::files::metadata::Metadata;
+use crate::files::summary::{self, Summary};
+use crate::mutex::lock;
+use crate::record::error::ReadError;
+use crate::record::format::{Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES};
+use crate::record::model::{LogId, LogRecord, PAYLOAD_BYTES_MAX};
+use bytes::Bytes;
+use redoubt_env::files::{File, Files, is_unreadable};
+use redoubt_env::planted;
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+
+/// The maximum number of open files.
+const OPEN_FILES_MAX: usize = 64;
+/// The maximum number of sealed editlogs whose places are kept in memory. Each takes 16 KiB by default.
+const PLACES_MAX: usize = 32;
+/// The minimum size of a read: somewhat more than the distance between two places.
+const CHUNK_BYTES_MIN: u64 = 96 * 1024;
+/// The maximum size of a read, unless one record is larger.
+const CHUNK_BYTES_MAX: u64 = 1024 * 1024 + CHUNK_BYTES_MIN;
+
+/// The only reader of a log's files.
+pub(crate) struct Reader {
+    files: Arc<dyn Files>,
+    dir: PathBuf,
+    shared: Arc<Mutex<Shared>>,
+    /// Holds the summaries of sealed editlogs. The reference is weak, so that the store can be reopened once the storage is closed.
+    metadata: Option<Weak<dyn Metadata>>,
+    open: BTreeMap<u32, Arc<dyn File>>,
+    /// The value of [`Layout::moves`](crate::files::layout::Layout::moves) when the files in `open` were opened.
+    moves: u64,
+    /// The places of the most recently read sealed editlogs, newest first.
+    places: VecDeque<(u32, u64, Arc<Places>)>,
+}
+
+/// The reason why a walk through a file stopped early.
+pub(crate) enum Stop {
+    Damaged,
+    Io(std::io::Error),
+}
+
+impl From<std::io::Error> for Stop {
+    /// An unreadable sector or a missing file counts as damage, just like wrong bytes.
+    fn from(e: std::io::Error) -> Self {
+        if is_unreadable(&e) || e.kind() == std::io::ErrorKind::NotFound {
+            tracing::error!("the disk can't read a file: {e}");
+            return Stop::Damaged;
+        }
+        Stop::Io(e)
+    }
+}
+
+impl Reader {
+    /// Creates a reader. Without `metadata`, it finds an editlog's places by scanning the file.
+    pub(crate) fn new(
+        files: Arc<dyn Files>,
+        dir: PathBuf,
+        shared: Arc<Mutex<Shared>>,
+        metadata: Option<Weak<dyn Metadata>>,
+    ) -> Self {
+        Reader {
+            files,
+            dir,
+            shared,
+            metadata,
+            open: BTreeMap::new(),
+            moves: 0,
+            places: VecDeque::new(),
+        }
+    }
+
+    /// Closes all files and frees the cached places. A merged or removed file occupies disk space while it is open.
+    pub(crate) fn rest(&mut self) {
+        self.places = VecDeque::new();
+        self.open.clear();
+    }
+
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Stops early at a later record
+    /// that can't be read. The next call then returns the error.
+    pub(crate) fn read(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
+        let read = self.read_files(start, end, bytes_max);
+        // A truncation may have been submitted since the places were looked up. Ignore records that have left the log, and any errors about
+        // them.
+        let shared = lock(&self.shared);
+        if shared.ids.get(start).is_none() {
+            return Err(ReadError::NotFound { index: start });
+        }
+        let mut records = read?;
+        let live = records
+            .iter()
+            .take_while(|r| shared.ids.get(r.id.index) == Some(r.id))
+            .count();
+        records.truncate(live);
+        if records.is_empty() {
+            return Err(ReadError::NotFound { index: start });
+        }
+        Ok(records)
+    }
+
+    fn read_files(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
+        let mut out = Out {
+            records: Vec::new(),
+            bytes: 0,
+            bytes_max,
+            next: start,
+            end,
+            full: false,
+        };
+        // One chunk spans many places. It must not outlive this read, because the file may be written or corrupted afterwards.
+        let mut chunk = None;
+        while out.next < out.end && !out.full {
+            let index = out.next;
+            let found = lock(&self.shared).find(index);
+            let Some((place, place_end, generation)) = found else {
+                return out.or(ReadError::NotFound { index });
+            };
+            match self.walk(place, place_end, generation, &mut chunk, &mut out) {
+                Ok(()) => {}
+                Err(Stop::Damaged) => {
+                    let index = out.next;
+                    return out.or(ReadError::Damaged { index });
+                }
+                Err(Stop::Io(e)) => {
+                    let index = out.next;
+                    return out.or(ReadError::Io {
+                        index,
+                        message: e.to_string(),
+                    });
+                }
+            }
+        }
+        Ok(out.records)
+    }
+
+    /// Reads from `place` until `place_end`, or until `out` is full. `chunk` holds the bytes that were read for the previous place.
+    fn walk(
+        &mut self,
+        mut place: Place,
+        mut place_end: u64,
+        generation: u64,
+        chunk: &mut Option<Chunk>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        if place.is_somewhere() {
+            let places = self.places_in(place.at.segment, generation)?;
+            let (found, end) = places.find(out.next).ok_or(Stop::Damaged)?;
+            // A later editlog may have replaced records of this one.
+            (place, place_end) = (found, end.min(place_end));
+        }
+        let file = self.file(place.at.segment)?;
+        let want = out
+            .bytes_max
+            .saturating_sub(out.bytes)
+            .saturating_add(CHUNK_BYTES_MIN);
+        chunk.take_if(|chunk| !Arc::ptr_eq(&chunk.file, &file));
+        let chunk = chunk.get_or_insert_with(|| Chunk::new(file, 0));
+        chunk.want = want.min(CHUNK_BYTES_MAX);
+        let mut at = place.at;
+        let end = place_end.min(out.end);
+        while out.next < end {
+            let header = chunk.get(at.offset, RECORD_HEADER_BYTES as usize)?;
+            let (header, _) = RecordHeader::decode(&header, generation, at).ok_or(Stop::Damaged)?;
+            let payload_bytes = header.payload_bytes as usize;
+            match header.kind {
+                Kind::Log(kind) if header.index == out.next => {
+                    if out.is_full_for(payload_bytes) {
+                        out.full = true;
+                        return Ok(());
+                    }
+                    let payload = chunk.get(at.offset + RECORD_HEADER_BYTES, payload_bytes)?;
+                    // H7: never return a corrupt record. It must be read from another node's disk.
+                    if !header.owns(&payload, generation, at) && !planted::on("h07_unverified_reads") {
+                        return Err(Stop::Damaged);
+                    }
+                    let id = LogId {
+                        term: header.term,
+                        leader: header.leader,
+                        index: header.index,
+                    };
+                    out.push(LogRecord { id, kind, payload });
+                }
+                Kind::Log(_) if header.index > out.next => return Err(Stop::Damaged),
+                Kind::Seal => return Err(Stop::Damaged),
+                Kind::Log(_) | Kind::Truncate | Kind::Mark => {}
+            }
+            at = Position {
+                offset: at.offset + header.span() as u32,
+                ..at
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns the places of a sealed editlog, from its summary or else from its file.
+    fn places_in(&mut self, segment: u32, generation: u64) -> Result<Arc<Places>, Stop> {
+        let known = |p: &(u32, u64, Arc<Places>)| (p.0, p.1) == (segment, generation);
+        let at = self.places.iter().position(known);
+        let recent = at.and_then(|at| self.places.remove(at)).map(|p| p.2);
+        let places = match recent.or_else(|| self.summarized(segment, generation)) {
+            Some(places) => places,
+            None => Arc::new(self.walked(segment, generation)?),
+        };
+        self.places.push_front((segment, generation, places.clone()));
+        self.places.truncate(PLACES_MAX);
+        Ok(places)
+    }
+
+    fn summarized(&self, segment: u32, generation: u64) -> Option<Arc<Places>> {
+        let metadata = self.metadata.as_ref()?.upgrade()?;
+        let value = metadata.get(&summary::key(segment)).ok()??;
+        let summary = Summary::decode(&value, segment, generation)?;
+        Some(Arc::new(summary.log.places))
+    }
+
+    /// Scans the editlog for its places, up to the first damaged record. It checks only the headers, because each read verifies its own
+    /// payloads.
+    fn walked(&mut self, segment: u32, generation: u64) -> Result<Places, Stop> {
+        let mut chunk = Chunk::new(self.file(segment)?, CHUNK_BYTES_MAX);
+        let mut places = Places::default();
+        let mut at = Position {
+            segment,
+            offset: SEGMENT_HEADER_BYTES,
+        };
+        loop {
+            let header = match chunk.get(at.offset, RECORD_HEADER_BYTES as usize) {
+                Ok(bytes) => RecordHeader::decode(&bytes, generation, at),
+                Err(Stop::Damaged) => None,
+                Err(stop) => return Err(stop),
+            };
+            let Some((header, _)) = header else {
+                return Ok(places);
+            };
+            match header.kind {
+                Kind::Log(_) => places.note(header.index, at),
+                Kind::Truncate => places.truncate(header.index),
+                Kind::Mark => {}
+                Kind::Seal => return Ok(places),
+            }
+            let next = u64::from(at.offset) + header.span();
+            at.offset = u32::try_from(next).map_err(|_| Stop::Damaged)?;
+        }
+    }
+
+    fn file(&mut self, segment: u32) -> std::io::Result<Arc<dyn File>> {
+        let moves = lock(&self.shared).layout.moves;
+        if std::mem::replace(&mut self.moves, moves) != moves {
+            self.rest();
+        }
+        if let Some(file) = self.open.get(&segment) {
+            return Ok(file.clone());
+        }
+        let file = locate::open(&*self.files, &self.shared, &self.dir, segment)?;
+        if self.open.len() >= OPEN_FILES_MAX {
+            self.open.pop_first();
+        }
+        self.open.insert(segment, file.clone());
+        Ok(file)
+    }
+}
+
+struct Out {
+    records: Vec<LogRecord>,
+    bytes: u64,
+    bytes_max: u64,
+    next: u64,
+    end: u64,
+    full: bool,
+}
+
+impl Out {
+    fn is_full_for(&self, payload_bytes: usize) -> bool {
+        !self.records.is_empty() && self.bytes + payload_bytes as u64 > self.bytes_max
+    }
+
+    fn push(&mut self, record: LogRecord) {
+        self.bytes += record.payload.len() as u64;
+        self.next += 1;
+        self.records.push(record);
+    }
+
+    /// Returns the records that were read, or `error` if there are none.
+    fn or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
+        if self.records.is_empty() {
+            Err(error)
+        } else {
+            Ok(self.records)
+        }
+    }
+}
+
+/// A buffered window of a file.
+pub(crate) struct Chunk {
+    file: Arc<dyn File>,
+    from: u32,
+    bytes: Bytes,
+    want: u64,
+}
+
+impl Chunk {
+    /// Creates a window that reads `want` bytes at a time.
+    pub(crate) fn new(file: Arc<dyn File>, want: u64) -> Self {
+        Chunk {
+            file,
+            from: 0,
+            bytes: Bytes::new(),
+            want,
+        }
+    }
+
+    /// Returns the `len` bytes at `offset`.
+    pub(crate) fn get(&mut self, offset: u32, len: usize) -> Result<Bytes, Stop> {
+        if len > PAYLOAD_BYTES_MAX {
+            return Err(Stop::Damaged);
+        }
+        let inside = offset >= self.from && (offset - self.from) as usize + len <= self.bytes.len();
+        if !inside {
+            let mut buf = vec![0; len.max(self.want as usize)];
+            let read = match self.file.read_at(&mut buf, offset.into()) {
+                // The unreadable sector may be after the requested bytes.
+                Err(e) if is_unreadable(&e) && buf.len() > len => {
+                    buf.truncate(len);
+                    self.file.read_at(&mut buf, offset.into())?
+                }
+                read => read?,
+            };
+            buf.truncate(read);
+            // Each record keeps the whole allocation alive, and at the end of a file most of that is unused.
+            buf.shrink_to_fit();
+            self.from = offset;
+            self.bytes = buf.into();
+        }
+        let skip = (offset - self.from) as usize;
+        if skip + len > self.bytes.len() {
+            return Err(Stop::Damaged);
+        }
+        Ok(self.bytes.slice(skip..skip + len))
+    }
+}

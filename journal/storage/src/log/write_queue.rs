@@ -1,0 +1,436 @@
+//! Queues the storage's operations, and processes them in order on one thread at a time.
+//!
+//! Operations complete in the order of submission, each after everything before it is durable. The first failed write or sync is final: all
+//! later operations fail with the same error.
+
+mod drive;
+mod turn;
+
+use super::duties::Duties;
+use super::locate;
+use super::state::Shared;
+use super::sync_latency::SyncTimes;
+use super::tally::DiskTally;
+use super::writer::{Change, Writer};
+use crate::files::beginning::Beginning;
+use crate::files::damage::{Known, Rot};
+use crate::files::dir_lock::{Held, Hold};
+use crate::files::metadata::{KeyValue, Metadata};
+use crate::files::slots::Slots;
+use crate::files::spares::Space;
+use crate::files::summary;
+use crate::mutex::lock;
+use crate::record::error::Failure;
+use crate::record::format::SEGMENT_HEADER_BYTES;
+use crate::record::model::{Identity, LogId, LogRecord, Options, Vote};
+use redoubt_env::Env;
+use redoubt_env::files::Files;
+use std::collections::VecDeque;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// A callback that runs once, when its operation is durable or has failed. It must not block.
+pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// A submitted operation.
+pub(crate) enum Op {
+    Append {
+        records: Vec<LogRecord>,
+        last_number: u64,
+        done: Done,
+    },
+    Truncate {
+        first_removed: u64,
+        done: Done,
+    },
+    /// Makes the log begin after the record `trimmed`.
+    Begin {
+        trimmed: LogId,
+        state: Vec<u8>,
+        done: Done,
+    },
+    Vote(Vote, Done),
+    Identity(Box<Identity>, Done),
+    Committed {
+        end: u64,
+    },
+    /// Stores a rebuildable value in the metadata.
+    Keep {
+        key: Vec<u8>,
+        value: Vec<u8>,
+    },
+    Forget {
+        key: Vec<u8>,
+    },
+    ForgetBetween {
+        from: Vec<u8>,
+        to: Vec<u8>,
+    },
+    /// Checks the copies in the two-slot files. The callback gets the names of the repaired files.
+    CheckSlots(Box<dyn FnOnce(Vec<&'static str>) + Send>),
+    Close(Done),
+}
+
+#[derive(Default)]
+struct Queue {
+    ops: VecDeque<Op>,
+    /// Whether the last handle was dropped. No further operation is processed, as after a crash.
+    abandoned: bool,
+}
+
+/// The state that only the writing thread uses.
+pub(crate) struct Io {
+    pub(crate) writer: Writer,
+    pub(crate) vote: Slots,
+    pub(crate) identity: Slots,
+    pub(crate) metadata: Arc<dyn Metadata>,
+    /// The directory's lock, released when the storage closes. It is dropped last, so that the next owner finds everything else released.
+    pub(crate) hold: Hold,
+}
+
+/// The queue, the writing thread's state, and the log's state for readers.
+pub(crate) struct Core {
+    queue: Mutex<Queue>,
+    /// A busy log's thread waits here for the next operation.
+    wake: Condvar,
+    /// Background work pauses here.
+    ended: Condvar,
+    pub(crate) duties: Duties,
+    io: Mutex<Option<Io>>,
+    pub(crate) shared: Arc<Mutex<Shared>>,
+    pub(crate) known: Arc<Known>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) files: Arc<dyn Files>,
+    pub(crate) held: Held,
+    /// Held while editlogs are merged or trimmed files are removed.
+    pub(crate) merging: Mutex<()>,
+    /// All files of the editlogs before this one have been removed.
+    pub(crate) removed_before: AtomicU32,
+    pub(crate) sync_times: Arc<Mutex<SyncTimes>>,
+    /// Whether writing has ended. The directory may then have another owner.
+    closed: AtomicBool,
+    pub(crate) failed: watch::Sender<Option<Failure>>,
+    /// The first damage that was found since the directory was opened.
+    pub(crate) rot: watch::Sender<Option<Rot>>,
+    pub(crate) tally: Mutex<DiskTally>,
+    pub(crate) options: Options,
+    pub(crate) dir: PathBuf,
+    /// Weak, so that the store can be reopened once the storage is closed.
+    metadata: Weak<dyn Metadata>,
+}
+
+/// The delay between a trim and the removal of its files.
+const REMOVE_AFTER: Duration = Duration::from_millis(250);
+
+impl Core {
+    pub(crate) fn new(
+        io: Io,
+        shared: Arc<Mutex<Shared>>,
+        known: Known,
+        space: Arc<Space>,
+        env: &Env,
+        options: Options,
+        dir: PathBuf,
+    ) -> Self {
+        let first_segment = lock(&shared).first_segment;
+        Core {
+            metadata: Arc::downgrade(&io.metadata),
+            held: io.hold.handle(),
+            merging: Mutex::default(),
+            // Recovery has already removed the files of earlier editlogs.
+            removed_before: AtomicU32::new(first_segment),
+            sync_times: io.writer.sync_times(),
+            queue: Mutex::default(),
+            wake: Condvar::new(),
+            ended: Condvar::new(),
+            duties: Duties::new(env, space.provider().clone()),
+            io: Mutex::new(Some(io)),
+            shared,
+            known: Arc::new(known),
+            space,
+            files: env.files().clone(),
+            closed: AtomicBool::new(false),
+            failed: watch::Sender::new(None),
+            rot: watch::Sender::new(None),
+            tally: Mutex::default(),
+            options,
+            dir,
+        }
+    }
+
+    /// Returns the last metadata key from `from` to `to` with its value, or `None` if there is none or the store can't be read.
+    pub(crate) fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
+        let kept = self.metadata.upgrade()?.last_between(from, to);
+        kept.unwrap_or_else(|error| {
+            tracing::warn!(%error, "the metadata can't be read: what it lacks is rebuilt");
+            None
+        })
+    }
+
+    /// Calls [`Metadata::revive`] if the store is still open.
+    pub(crate) fn revive_metadata(&self) {
+        if let Some(metadata) = self.metadata.upgrade() {
+            metadata.revive();
+        }
+    }
+
+    /// Whether the store is open and [`Metadata::needs_revival`] holds.
+    pub(crate) fn metadata_needs_revival(&self) -> bool {
+        self.metadata
+            .upgrade()
+            .is_some_and(|metadata| metadata.needs_revival())
+    }
+
+    /// Locates the damage that a read of `index` found.
+    pub(crate) fn rot_at(&self, index: u64) -> Option<Rot> {
+        let (place, ..) = lock(&self.shared).find(index)?;
+        let lies = locate::find(&self.shared, &self.dir, place.at.segment);
+        let offset = place.at.offset.max(SEGMENT_HEADER_BYTES);
+        Some(Rot::at(&lies, place.at.segment, offset))
+    }
+
+    /// Records corruption. Removes the editlog's summary, so that the next start scans the whole editlog and repairs it.
+    pub(crate) fn found(&self, rot: &Rot) {
+        let noted = match (rot.segment, self.metadata.upgrade()) {
+            (Some(segment), Some(metadata)) => metadata.remove(&summary::key(segment)),
+            _ => Ok(()),
+        };
+        let (path, offset) = (rot.path.display(), rot.offset);
+        match noted {
+            Ok(()) => tracing::error!(%path, offset, "what was durable can't be read any more"),
+            Err(error) => {
+                tracing::error!(%path, offset, %error, "what was durable can't be read any more, and that can't be noted")
+            }
+        }
+        lock(&self.tally).rot_met += 1;
+        keep_first(&self.rot, rot.clone());
+    }
+
+    pub(crate) fn submit(&self, op: Op) {
+        lock(&self.queue).ops.push_back(op);
+        self.wake_writer();
+        self.fail_if_closed();
+    }
+
+    /// Queues the committed end without waking the writer. It is not written before the next batch or mark anyway.
+    pub(crate) fn submit_committed(&self, end: u64) {
+        lock(&self.queue).ops.push_back(Op::Committed { end });
+        self.duties.write.wake_lazily(self.options.idle_after);
+        self.fail_if_closed();
+    }
+
+    /// Fails the operations that arrive after the storage has closed. The flag is set before the queue is drained for the last time, so a
+    /// submitter that misses the drain sees the flag.
+    fn fail_if_closed(&self) {
+        if self.is_closed() {
+            while self.turn() > 0 {}
+        }
+    }
+
+    /// Lets `make` change the log, and submits the operation that it returns. Operations are thus queued in the order in which they changed
+    /// the log.
+    pub(crate) fn submit_with(&self, make: impl FnOnce(&mut Shared) -> Op) {
+        let mut queue = lock(&self.queue);
+        let op = make(&mut lock(&self.shared));
+        queue.ops.push_back(op);
+        drop(queue);
+        self.wake_writer();
+        self.fail_if_closed();
+    }
+
+    /// Whether the storage was closed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Stops the worker after its current step.
+    pub(crate) fn abandon(&self) {
+        self.space.ends();
+        lock(&self.queue).abandoned = true;
+        self.ended.notify_all();
+        self.wake_writer();
+    }
+
+    /// Whether the storage was closed or abandoned.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_closed() || lock(&self.queue).abandoned
+    }
+
+    /// Wakes one thread at most: the writer either waits on `wake`, or has no thread.
+    fn wake_writer(&self) {
+        self.duties.write.wake();
+        self.wake.notify_one();
+    }
+
+    /// Shows readers the changes that `writer` has made durable, up to the record with `number`.
+    fn written(&self, writer: &mut Writer, number: u64) {
+        let changes = writer.take_changes();
+        let has_rolled = changes
+            .iter()
+            .any(|change| matches!(change, Change::Opened { .. }));
+        lock(&self.shared).written(changes, number, writer.durable(), self.options.cache_bytes);
+        if has_rolled {
+            self.duties.merge.wake_within(self.options.merge_every);
+        }
+    }
+
+    /// Processes at most one batch from the queue. Returns the number of operations.
+    pub(crate) fn turn(&self) -> usize {
+        self.turn_counting(|_| true)
+    }
+
+    /// Like [`Core::turn`], but returns only the number of operations that `counts` accepts.
+    fn turn_counting(&self, counts: impl Fn(&Op) -> bool) -> usize {
+        let mut io = lock(&self.io);
+        let ops = self.take_batch();
+        let count = ops.iter().filter(|op| counts(op)).count();
+        let answers = turn::work_off(self, &mut io, ops);
+        // Run the callbacks without the lock, because a callback may submit again.
+        drop(io);
+        for (done, result) in answers {
+            done(result.map_err(io::Error::from));
+        }
+        count
+    }
+
+    /// Marks the log durable up to its end, unless it is marked already.
+    pub(crate) fn idle(&self) {
+        self.unless_failed(|io| io.writer.mark());
+    }
+
+    /// Updates the file `end` if it is behind the log and was last saved `at_least` ago. This also runs under load, and on a log that lease
+    /// renewals keep busy. If an editlog were shortened, the loss of records newer than `end` would go unnoticed.
+    pub(crate) fn testify(&self, at_least: Duration) {
+        self.unless_failed(|io| {
+            match io.writer.wants_witness() && io.writer.testimony_due_in(at_least).is_zero() {
+                true => io.writer.testify(),
+                false => Ok(()),
+            }
+        });
+    }
+
+    fn unless_failed(&self, write: impl FnOnce(&mut Io) -> Result<(), Failure>) {
+        if self.failed.borrow().is_some() {
+            return;
+        }
+        let mut io = lock(&self.io);
+        match io.as_mut().map(write) {
+            Some(Err(failure)) if failure.is_for_want_of_room() && self.space.is_over() => {
+                // The storage is closing anyway, and every acknowledged operation is durable.
+                tracing::warn!(%failure, "the log's end is not noted");
+                *io = None;
+            }
+            Some(Err(failure)) => self.fail(failure),
+            _ => {}
+        }
+    }
+
+    fn take_batch(&self) -> Vec<Op> {
+        let mut queue = lock(&self.queue);
+        let mut bytes = 0;
+        let mut ops = Vec::new();
+        while bytes < self.options.batch_bytes {
+            // Leave a trim that follows records in the queue. `begin_meanwhile` can then run it while those records wait for space.
+            let writes = |op: &Op| matches!(op, Op::Append { .. } | Op::Truncate { .. });
+            if matches!(queue.ops.front(), Some(Op::Begin { .. })) && ops.iter().any(writes) {
+                break;
+            }
+            let Some(op) = queue.ops.pop_front() else { break };
+            if let Op::Append { records, .. } = &op {
+                bytes += records.iter().map(|r| r.payload.len() as u64).sum::<u64>();
+            }
+            ops.push(op);
+        }
+        ops
+    }
+
+    pub(crate) fn fail(&self, failure: Failure) {
+        tracing::error!(%failure, "storage failed");
+        keep_first(&self.failed, failure);
+    }
+
+    /// Makes the log begin after `trimmed`: in the editlog `anew` if given, or else in the file that holds the next record.
+    fn begin_in(&self, anew: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
+        // Make this a single change, so that no merged file spans the new beginning. `Merge::make` checks whether the log was trimmed.
+        let begun = self.held.change(|| {
+            let segment = anew.unwrap_or_else(|| lock(&self.shared).start_before(trimmed.index + 1));
+            let beginning = Beginning {
+                segment,
+                trimmed,
+                state: state.to_vec(),
+            };
+            if !lock(&self.shared).can_begin_behind(trimmed) {
+                let what = format!("{trimmed:?} is not a record of it");
+                return Err(Failure::new("trim the log in", &self.dir)(io::Error::other(what)));
+            }
+            if !redoubt_env::planted::on("trimmed_without_a_beginning") {
+                beginning.publish(&*self.files, &self.dir, &self.space)?;
+            }
+            lock(&self.shared).trim(segment, trimmed);
+            self.duties.remove.wake_within(REMOVE_AFTER);
+            Ok(())
+        });
+        begun.unwrap_or_else(|| Err(self.closed()))
+    }
+
+    /// Runs a queued trim while the writer waits for space. The trim may free that space, so otherwise each would wait for the other.
+    ///
+    /// This overtakes the queue, so the record after `trimmed` must already be durable. All queued records come after it.
+    pub(crate) fn begin_meanwhile(&self) {
+        if !self.space.is_starved() {
+            return;
+        }
+        let op = {
+            let mut queue = lock(&self.queue);
+            let shared = lock(&self.shared);
+            // If the record or a later one has a place, the record is in a file and not just submitted.
+            let is_durable = |index| {
+                let found = shared.find(index);
+                found.is_some_and(|(place, end, _)| end != u64::MAX || place.first_index == index)
+            };
+            let can = |op: &Op| matches!(op, Op::Begin { trimmed, .. } if is_durable(trimmed.index + 1));
+            let at = queue.ops.iter().position(can);
+            at.and_then(|at| queue.ops.remove(at))
+        };
+        let Some(Op::Begin { trimmed, state, done }) = op else {
+            return;
+        };
+        match self.begin_in(None, trimmed, &state) {
+            Err(failure) if failure.is_for_want_of_room() => {
+                lock(&self.queue)
+                    .ops
+                    .push_front(Op::Begin { trimmed, state, done });
+                self.wake_writer();
+                self.fail_if_closed();
+            }
+            begun => {
+                if let Err(failure) = &begun {
+                    self.fail(failure.clone());
+                }
+                done(begun.map_err(io::Error::from));
+            }
+        }
+    }
+
+    fn closed(&self) -> Failure {
+        Failure {
+            verb: "write to",
+            path: self.dir.clone(),
+            message: "the storage was closed".to_owned(),
+            kind: io::ErrorKind::BrokenPipe,
+        }
+    }
+}
+
+/// Publishes `value`, unless the channel already has a value.
+fn keep_first<T>(told: &watch::Sender<Option<T>>, value: T) {
+    told.send_if_modified(|first| {
+        let is_first = first.is_none();
+        first.get_or_insert(value);
+        is_first
+    });
+}

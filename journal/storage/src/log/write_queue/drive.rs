@@ -1,0 +1,136 @@
+//! Schedules the processing of the queue under [`Execution::Threads`](crate::Execution::Threads).
+//!
+//! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no timer. Any other log releases
+//! its thread at once. A timer then wakes it to write its mark and the file `end`.
+
+use super::{Core, Op};
+use crate::mutex::lock;
+use redoubt_env::Env;
+use redoubt_types::BootTime;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// The interval between updates of the file `end`. Each update costs two syncs.
+const TESTIFY_EVERY: Duration = Duration::from_secs(1);
+/// A record leaves the cache after between one and two of these periods.
+const SWEEP_EVERY: Duration = Duration::from_secs(10);
+
+struct Driver {
+    core: Arc<Core>,
+    env: Env,
+    last_operation: BootTime,
+    /// When the wait for the next sweep began, or `None` if there is no memory to free.
+    unswept_since: Option<BootTime>,
+}
+
+impl Core {
+    /// Lets workers process the queue from now on, until the storage is closed or abandoned.
+    pub(crate) fn drive(self: &Arc<Self>, env: &Env) -> io::Result<()> {
+        let mut driver = Some(Driver {
+            core: self.clone(),
+            env: env.clone(),
+            last_operation: env.now(),
+            unswept_since: None,
+        });
+        self.duties.write.assign(move || {
+            let next = driver.as_mut()?.work();
+            // The core owns this duty, and the driver holds the core. Break that cycle, or neither would be freed.
+            if let Some(ended) = driver.take_if(|driver| driver.core.is_over()) {
+                ended.core.end();
+                return None;
+            }
+            next
+        })?;
+        self.duties.write.wake();
+        Ok(())
+    }
+
+    /// Frees the batch buffers, and the records that were cached before the last sweep. Returns whether any records remain.
+    pub(crate) fn sweep(&self) -> bool {
+        if let Some(io) = lock(&self.io).as_mut() {
+            io.writer.shrink();
+        }
+        lock(&self.queue).ops.shrink_to_fit();
+        lock(&self.shared).cache.sweep()
+    }
+
+    /// Blocks background work for `how_long`. Returns `false` at once when the storage ends.
+    pub(crate) fn pause(&self, how_long: Duration) -> bool {
+        let goes_on = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
+        let waited = self
+            .ended
+            .wait_timeout_while(lock(&self.queue), how_long, goes_on);
+        waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+    }
+
+    fn is_over(&self) -> bool {
+        self.has_ended() || lock(&self.io).is_none()
+    }
+
+    fn end(&self) {
+        lock(&self.io).take();
+        self.closed.store(true, Ordering::SeqCst);
+        // This takes the queue's lock, so a `pause` has either seen the end or is waiting by now.
+        self.fail_if_closed();
+        self.ended.notify_all();
+    }
+
+    fn wait_for_operation(&self, at_most: Duration) {
+        let is_empty = |queue: &mut super::Queue| queue.ops.is_empty() && !queue.abandoned;
+        drop(self.wake.wait_timeout_while(lock(&self.queue), at_most, is_empty));
+    }
+}
+
+impl Driver {
+    /// Does all work that is due. Returns how soon more is due if no operation arrives.
+    fn work(&mut self) -> Option<Duration> {
+        let core = self.core.clone();
+        while !core.has_ended() {
+            // Do not count a committed end. It may have waited in the queue, and must not delay the mark again.
+            if core.turn_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
+                self.last_operation = self.env.now();
+                self.unswept_since.get_or_insert(self.last_operation);
+            } else if self.until_quiet().is_zero() {
+                core.idle();
+                // A commit that arrived meanwhile must not cause a second mark at once.
+                self.last_operation = self.env.now();
+            }
+            core.testify(TESTIFY_EVERY);
+            let next_sweep = self.sweep_if_due();
+            if !lock(&core.queue).ops.is_empty() {
+                continue;
+            }
+            let (due_in, is_busy) = match &lock(&core.io).as_ref()?.writer {
+                _ if core.failed.borrow().is_some() => return None,
+                writer if writer.wants_mark() => (self.until_quiet(), writer.is_busy()),
+                writer if writer.wants_witness() => (writer.testimony_due_in(TESTIFY_EVERY), false),
+                _ => return next_sweep,
+            };
+            if !is_busy {
+                return Some(due_in);
+            }
+            core.wait_for_operation(due_in);
+        }
+        None
+    }
+
+    fn until_quiet(&self) -> Duration {
+        let quiet_for = self.env.now().since(self.last_operation);
+        self.core.options.idle_after.saturating_sub(quiet_for)
+    }
+
+    /// Returns how soon the next sweep is due.
+    fn sweep_if_due(&mut self) -> Option<Duration> {
+        let now = self.env.now();
+        if now.since(self.unswept_since?) >= SWEEP_EVERY {
+            self.unswept_since = self.core.sweep().then_some(now);
+            // A store fails only while it is used.
+            if self.core.metadata_needs_revival() {
+                self.core.duties.revive.wake();
+            }
+        }
+        Some(SWEEP_EVERY.saturating_sub(now.since(self.unswept_since?)))
+    }
+}

@@ -1,0 +1,526 @@
+//! Writes the end of the log: encodes records, writes them in batches, and rolls over to new editlogs.
+//!
+//! No byte is written twice, and no batch begins before the previous one is synced. The durable position in each header depends on this.
+
+use super::sync_latency::SyncTimes;
+use crate::files::end::{EndFile, Witness};
+use crate::files::file;
+use crate::files::index::SegmentLog;
+use crate::files::metadata::Metadata;
+use crate::files::page_cache::Behind;
+use crate::files::spares::Space;
+use crate::files::summary::{self, Summary};
+use crate::mutex::lock;
+use crate::record::batch::Batch;
+use crate::record::error::{Failure, OpenError};
+use crate::record::format::{
+    Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
+use crate::record::format::{checksum, record_span};
+use crate::record::image::{Cursor, Sealed};
+use crate::record::model::{Execution, LogId, LogRecord, Options};
+use bytes::Bytes;
+use redoubt_env::Env;
+use redoubt_env::files::File;
+use redoubt_types::BootTime;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// A batch is large if it has at least `zero_ahead_bytes` divided by this.
+const LARGE_PART: u32 = 4;
+/// How many unused preallocated bytes a sealed editlog may keep. Freeing so few is not worth a system call.
+const KEPT_BYTES: u64 = 256 * 1024;
+
+/// A change that readers must see once its batch is in the file. Changes come in log order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Placed {
+        index: u64,
+        at: Position,
+    },
+    Truncated {
+        first_removed: u64,
+    },
+    /// The editlog is sealed, and its summary is stored.
+    Sealed {
+        segment: u32,
+    },
+    /// The log continues in this editlog. The previous one ends at `previous_end`.
+    Opened {
+        segment: u32,
+        generation: u64,
+        previous_end: Position,
+    },
+}
+
+/// The editlog that is being written, as recovery or a roll provides it.
+pub(crate) struct Active {
+    pub(crate) file: Arc<dyn File>,
+    pub(crate) header: SegmentHeader,
+    /// Checksum of the header's block.
+    pub(crate) header_crc: u32,
+    /// The position after the last record.
+    pub(crate) end: Cursor,
+    /// The length of the file.
+    pub(crate) file_bytes: u32,
+    /// The changes that this editlog's records make to the log.
+    pub(crate) log: SegmentLog,
+    /// Whether patches replace unreadable parts of this editlog.
+    pub(crate) is_patched: bool,
+}
+
+/// How far a log extends, and how far it is committed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reached {
+    pub(crate) next_index: u64,
+    pub(crate) committed_end: u64,
+}
+
+/// The only writer of a log.
+pub(crate) struct Writer {
+    env: Env,
+    dir: PathBuf,
+    options: Options,
+    metadata: Arc<dyn Metadata>,
+    space: Arc<Space>,
+    sync_times: Arc<Mutex<SyncTimes>>,
+    active: Active,
+    end_file: EndFile,
+    /// When `end_file` was last saved.
+    testified: BootTime,
+    /// Whether the whole active editlog is preallocated.
+    allotted: bool,
+    path: PathBuf,
+    batch: Batch,
+    behind: Behind,
+    changes: Vec<Change>,
+    durable: Position,
+    next_index: u64,
+    committed_end: u64,
+    /// The committed end that the newest record states.
+    committed_stated: u64,
+    /// Whether no record follows the newest mark.
+    marked: bool,
+    batches_since_mark: u64,
+    /// A moving average over about eight batches.
+    usual_batch_bytes: u64,
+}
+
+impl Writer {
+    /// Creates a writer that continues at `active.end`. Everything before that position MUST be durable.
+    ///
+    /// # Errors
+    /// When the file `end` can't be updated.
+    pub(crate) fn new(
+        env: &Env,
+        dir: &Path,
+        options: Options,
+        metadata: Arc<dyn Metadata>,
+        space: Arc<Space>,
+        active: Active,
+        reached: Reached,
+    ) -> Result<Self, OpenError> {
+        let header = active.header;
+        let durable = Position {
+            segment: header.segment,
+            offset: active.end.offset,
+        };
+        // Update `end` first: its copy of the last editlog's header must be correct before the first record is written.
+        let end_file = EndFile::open(&**env.files(), dir, Witness { durable, header })?;
+        let mut writer = Writer {
+            env: env.clone(),
+            dir: dir.to_owned(),
+            options,
+            metadata,
+            space,
+            sync_times: Arc::default(),
+            allotted: false,
+            path: file::path_of(dir, active.header.segment),
+            active,
+            end_file,
+            testified: env.now(),
+            batch: Batch::default(),
+            behind: Behind::default(),
+            changes: Vec::new(),
+            durable,
+            next_index: reached.next_index,
+            committed_end: reached.committed_end,
+            committed_stated: reached.committed_end,
+            marked: false,
+            batches_since_mark: 0,
+            usual_batch_bytes: 0,
+        };
+        writer.allot();
+        Ok(writer)
+    }
+
+    /// Preallocates the active editlog. If that fails, the writer uses the editlog for as long as writes succeed.
+    fn allot(&mut self) {
+        self.allotted = self.options.execution == Execution::Threads
+            && match self.space.set_aside(&*self.active.file) {
+                Ok(()) => true,
+                Err(error) => {
+                    tracing::warn!(path = %self.path.display(), %error, "no space is set aside for a segment");
+                    false
+                }
+            };
+        self.tell_room();
+    }
+
+    /// Adds a record to the batch.
+    pub(crate) fn append(&mut self, record: &LogRecord) -> Result<(), Failure> {
+        let end = u64::from(self.active.end.offset) + record_span(record.payload.len());
+        let full = end + u64::from(RECORD_HEADER_BYTES) > self.options.segment_bytes.into();
+        if full && self.active.end.offset > SEGMENT_HEADER_BYTES {
+            self.roll()?;
+        }
+        let at = self.stage(Kind::Log(record.kind), record.id, &record.payload);
+        self.active.log.push(record.id, at);
+        self.changes.push(Change::Placed {
+            index: record.id.index,
+            at,
+        });
+        self.next_index = record.id.index + 1;
+        Ok(())
+    }
+
+    /// Adds a record that truncates the log from `first_removed` on. It is an ordinary append. The truncated records stay in the file, but
+    /// can't come back, because this record follows them.
+    pub(crate) fn truncate(&mut self, first_removed: u64) {
+        self.stage(
+            Kind::Truncate,
+            LogId {
+                term: 0,
+                leader: 0,
+                index: first_removed,
+            },
+            &Bytes::new(),
+        );
+        self.active.log.truncate(first_removed);
+        self.changes.push(Change::Truncated { first_removed });
+        self.next_index = self.next_index.min(first_removed);
+        self.committed_end = self.committed_end.min(first_removed);
+    }
+
+    /// Continues in a new editlog whose first index is `next`, because all earlier records are trimmed. Returns the editlog's number.
+    pub(crate) fn begin_anew(&mut self, next: u64) -> Result<u32, Failure> {
+        self.next_index = next;
+        self.roll()?;
+        self.committed_end = self.committed_end.max(next);
+        Ok(self.active.header.segment)
+    }
+
+    /// Raises the committed end that all later records state.
+    pub(crate) fn set_committed(&mut self, committed_end: u64) {
+        if redoubt_env::planted::on("h08_committed_not_saved") {
+            return;
+        }
+        self.committed_end = self.committed_end.max(committed_end);
+    }
+
+    /// Returns the number of bytes that are staged but not yet written.
+    pub(crate) const fn batch_bytes(&self) -> u64 {
+        self.batch.bytes()
+    }
+
+    /// Whether a mark is needed: the log does not end with one, or no record states the current committed end.
+    pub(crate) fn wants_mark(&self) -> bool {
+        !self.marked || self.committed_stated < self.committed_end.min(self.next_index)
+    }
+
+    /// Whether batches follow each other with no time for a mark between them.
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.batches_since_mark > 1
+    }
+
+    /// Frees the memory of earlier batches.
+    pub(crate) fn shrink(&mut self) {
+        self.batch.shrink();
+    }
+
+    /// Writes and syncs the batch.
+    pub(crate) fn flush(&mut self) -> Result<(), Failure> {
+        if self.batch.bytes() == 0 {
+            return Ok(());
+        }
+        let end = self.active.end.offset;
+        let bytes = self.batch.bytes();
+        let at = u64::from(end) - bytes;
+        self.batch
+            .write_to(&*self.active.file, at)
+            .map_err(Failure::new("write", &self.path))?;
+        // Large batches skip the zeros. Syncing such a batch costs more than syncing the file's new length, so zeros would only double the
+        // bytes written.
+        let large = u64::from(self.options.zero_ahead_bytes / LARGE_PART);
+        self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
+        self.space.batches_are_large(self.usual_batch_bytes >= large);
+        if end > self.active.file_bytes {
+            if bytes.max(self.usual_batch_bytes) < large {
+                self.fill(end)?;
+            } else {
+                self.active.file_bytes = end;
+            }
+        }
+        lock(&self.sync_times).begin(self.env.now());
+        let synced = file::sync(&*self.active.file, &self.path);
+        lock(&self.sync_times).end(self.env.now());
+        synced?;
+        self.batches_since_mark += 1;
+        let segment = self.active.header.segment;
+        self.durable = Position { segment, offset: end };
+        self.behind
+            .synced(&**self.env.files(), &self.dir, segment, at, end.into());
+        self.tell_room();
+        Ok(())
+    }
+
+    fn tell_room(&self) {
+        let left = self.options.segment_bytes.saturating_sub(self.active.end.offset);
+        self.space.active_has(if self.allotted { left.into() } else { 0 });
+    }
+
+    /// Writes and syncs a mark, which states that the log is durable up to its end. Does nothing if no mark is needed. The log is idle, so
+    /// this also writes more zeros ahead.
+    pub(crate) fn mark(&mut self) -> Result<(), Failure> {
+        if !self.wants_mark() {
+            return Ok(());
+        }
+        self.flush()?;
+        if redoubt_env::planted::on("h07_no_mark") {
+            self.marked = true;
+            self.committed_stated = self.committed_end;
+            return Ok(());
+        }
+        self.stage(
+            Kind::Mark,
+            LogId {
+                term: 0,
+                leader: 0,
+                index: 0,
+            },
+            &Bytes::new(),
+        );
+        let ahead = self.active.file_bytes.saturating_sub(self.active.end.offset);
+        if ahead < self.options.zero_ahead_bytes / 2 {
+            self.fill(self.active.file_bytes.max(self.active.end.offset))?;
+        }
+        self.flush()?;
+        self.marked = true;
+        self.batches_since_mark = 0;
+        Ok(())
+    }
+
+    fn witness(&self) -> Witness {
+        Witness {
+            durable: self.durable,
+            header: self.active.header,
+        }
+    }
+
+    /// Whether the file `end` is behind the log.
+    pub(crate) fn wants_witness(&self) -> bool {
+        self.end_file.is_behind(self.witness())
+    }
+
+    /// Saves the log's durable position in the file `end`.
+    pub(crate) fn testify(&mut self) -> Result<(), Failure> {
+        let now = self.witness();
+        self.end_file.say(now)?;
+        self.testified = self.env.now();
+        Ok(())
+    }
+
+    /// Returns the time until the file `end` is older than `every`.
+    pub(crate) fn testimony_due_in(&self, every: Duration) -> Duration {
+        every.saturating_sub(self.env.now().since(self.testified))
+    }
+
+    /// Rewrites the damaged slots of the file `end`. Returns whether there were any.
+    pub(crate) fn mend_end(&mut self) -> Result<bool, Failure> {
+        self.end_file.mend()
+    }
+
+    /// Returns the record of this writer's sync durations.
+    pub(crate) fn sync_times(&self) -> Arc<Mutex<SyncTimes>> {
+        self.sync_times.clone()
+    }
+
+    /// Returns the position before which everything is synced.
+    pub(crate) const fn durable(&self) -> Position {
+        self.durable
+    }
+
+    /// Takes the changes since the last call. Call it after a flush.
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Writes up to `zero_ahead_bytes` of zeros, starting at `from`. Does not sync.
+    fn fill(&mut self, from: u32) -> Result<(), Failure> {
+        if self.options.execution == Execution::Threads && !self.allotted {
+            // Space is short, so leave it for records.
+            self.active.file_bytes = from;
+            return Ok(());
+        }
+        let limit = self.options.segment_bytes.max(from);
+        let to = from.saturating_add(self.options.zero_ahead_bytes).min(limit);
+        file::write_zeros(&*self.active.file, from.into(), to.into())
+            .map_err(Failure::new("fill", &self.path))?;
+        self.active.file_bytes = to;
+        Ok(())
+    }
+
+    fn header(&self, kind: Kind, id: LogId, payload: &Bytes, at: Position) -> RecordHeader {
+        RecordHeader {
+            kind,
+            payload_bytes: payload.len() as u32,
+            payload_crc: checksum(self.active.header.generation, at, payload),
+            term: id.term,
+            leader: id.leader,
+            index: id.index,
+            durable: self.durable,
+            committed_end: self.committed_end.min(self.next_index),
+            link: self.active.end.link,
+        }
+    }
+
+    fn stage(&mut self, kind: Kind, id: LogId, payload: &Bytes) -> Position {
+        let at = Position {
+            segment: self.active.header.segment,
+            offset: self.active.end.offset,
+        };
+        let header = self.header(kind, id, payload, at);
+        let (bytes, crc) = header.encode(self.active.header.generation, at);
+        self.batch.push(&bytes, payload, header.span());
+        self.active.end = Cursor {
+            offset: at.offset + header.span() as u32,
+            link: crc,
+        };
+        self.active.log.committed_end = self.active.log.committed_end.max(header.committed_end);
+        self.committed_stated = header.committed_end;
+        self.marked = false;
+        at
+    }
+
+    /// Seals the editlog and continues in a new one.
+    ///
+    /// The order matters. The next editlog is durable before the seal names it, so a seal whose file is missing proves a loss, not a crash.
+    /// The seal is durable before the next editlog gets a record, so a record there proves that all of this editlog was durable.
+    fn roll(&mut self) -> Result<(), Failure> {
+        self.flush()?;
+        let number = self.active.header.segment + 1;
+        let generation = self.env.random_nonzero();
+        let seal = LogId {
+            term: number.into(),
+            leader: generation,
+            index: self.next_index,
+        };
+        let at = Position {
+            segment: self.active.header.segment,
+            offset: self.active.end.offset,
+        };
+        let (_, link) = self
+            .header(Kind::Seal, seal, &Bytes::new(), at)
+            .encode(self.active.header.generation, at);
+        let header = SegmentHeader {
+            segment: number,
+            generation,
+            node: self.active.header.node,
+            follows: Follows::Seal,
+            previous_end: Position {
+                offset: at.offset + RECORD_HEADER_BYTES,
+                ..at
+            },
+            previous_link: link,
+            durable: self.durable,
+            next_index: self.next_index,
+            before: Some(self.active.header.copy(self.active.header_crc)),
+        };
+        let file_bytes = first_bytes(&self.options);
+        let spare = self.space.take();
+        let created = file::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
+        // Save `end` before the seal, and so before the new editlog's first record. From then on, recovery notices if that file is lost.
+        let durable = self.durable;
+        self.end_file.say(Witness { durable, header })?;
+        self.stage(Kind::Seal, seal, &Bytes::new());
+        assert_eq!(
+            self.active.end.link, link,
+            "the seal differs from what the next segment's header says"
+        );
+        self.flush()?;
+        let next = Active {
+            file: created.file,
+            header,
+            header_crc: created.header_crc,
+            end: Cursor::start(created.header_crc),
+            file_bytes: created.bytes,
+            log: SegmentLog::default(),
+            is_patched: false,
+        };
+        let sealed = std::mem::replace(&mut self.active, next);
+        self.give_back(&sealed);
+        self.path = file::path_of(&self.dir, number);
+        self.allot();
+        self.durable = Position {
+            segment: number,
+            offset: SEGMENT_HEADER_BYTES,
+        };
+        let segment = sealed.header.segment;
+        if self.summarize(sealed) {
+            self.changes.push(Change::Sealed { segment });
+        }
+        self.changes.push(Change::Opened {
+            segment: number,
+            generation,
+            previous_end: header.previous_end,
+        });
+        Ok(())
+    }
+
+    /// Frees the unused preallocated space of a sealed editlog. There is some if the next record was too large to fit, or if editlogs were
+    /// larger when this one began.
+    fn give_back(&self, sealed: &Active) {
+        let file = &sealed.file;
+        let give_back = || match file.len()? {
+            len if file.taken()? > len + KEPT_BYTES => file.set_len(len),
+            _ => Ok(()),
+        };
+        if let Err(error) = give_back() {
+            tracing::warn!(path = %self.path.display(), %error, "what a sealed segment does not need can't be given back");
+        }
+    }
+
+    /// Stores the sealed editlog's summary. Returns whether readers can load its places on demand from now on.
+    fn summarize(&self, sealed: Active) -> bool {
+        let next = Sealed {
+            next_segment: self.active.header.segment.into(),
+            next_generation: self.active.header.generation,
+        };
+        let key = summary::key(sealed.header.segment);
+        let generation = sealed.header.generation;
+        let summary = Summary {
+            generation,
+            end: sealed.end,
+            sealed: next,
+            log: sealed.log,
+        };
+        match self.metadata.put(&key, &summary.encode()) {
+            // If the summary is lost, a reader scans the file and stops at the damage. A patched editlog's places must therefore stay in
+            // memory.
+            Ok(()) => !sealed.is_patched,
+            Err(error) => {
+                tracing::warn!(%error, "could not keep a segment's summary: the next start scans the segment");
+                false
+            }
+        }
+    }
+}
+
+/// Returns the initial length of an editlog's file.
+pub(crate) fn first_bytes(options: &Options) -> u32 {
+    options
+        .zero_ahead_bytes
+        .min(options.segment_bytes)
+        .max(SEGMENT_HEADER_BYTES)
+}

@@ -1,0 +1,197 @@
+//! Defines the storage's errors. Each says what went wrong, in which file, and what a person can do.
+
+use redoubt_env::files::is_no_room;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The verb of a failed sync in a [`Failure`].
+pub(crate) const SYNC: &str = "sync";
+
+/// The reason why a data directory could not be opened. A retry does not help, except after a lack of space.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Another process has locked the directory.
+    #[error("{dir} is in use by another process")]
+    Locked {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A file operation failed.
+    #[error("could not {verb} {path}")]
+    Io {
+        /// The operation.
+        verb: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The operating system's error.
+        #[source]
+        source: io::Error,
+    },
+    /// A newer program wrote the file.
+    #[error(
+        "{path} has format version {found}, this program reads version {supported}: start the newer program"
+    )]
+    Version {
+        /// The file.
+        path: PathBuf,
+        /// The file's format version.
+        found: u32,
+        /// The format version that this program reads.
+        supported: u32,
+    },
+    /// A durable record is corrupt: the disk has lost data that this node guaranteed to keep.
+    #[error(
+        "{path} is damaged at byte {position} (log index {index}), where data was durable: this is no torn \
+         write. Nothing was changed. Check the disk. What is missing is fetched from the other nodes; if they don't \
+         have it, restore the file, or move the whole data directory away and let the node join again as a new one, \
+         while a majority of the others is healthy"
+    )]
+    Rot {
+        /// The file.
+        path: PathBuf,
+        /// The editlog's number.
+        segment: u32,
+        /// The byte offset of the damage.
+        position: u32,
+        /// The index of the first record that can't be read.
+        index: u64,
+    },
+    /// Neither copy of a two-slot file can be read.
+    #[error(
+        "both copies in {path} are damaged. Nothing was changed. Without it this node can't know what it has \
+         promised: move the whole data directory away and let the node join again as a new one"
+    )]
+    Slots {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A required file is missing.
+    #[error(
+        "{path} is missing, but the files around it say that it was there. Nothing was changed. Restore it, or \
+         move the whole data directory away and let the node join again as a new one"
+    )]
+    Missing {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The directory was formatted for another node.
+    #[error("{path} belongs to {found}, not to {wanted}: is this the right data directory?")]
+    Foreign {
+        /// The file that names the owner.
+        path: PathBuf,
+        /// The actual owner.
+        found: String,
+        /// The expected owner.
+        wanted: String,
+    },
+    /// The directory holds an entry that this program did not create.
+    #[error("{dir} is neither empty nor a data directory of this program: it holds {entry}")]
+    NotOurs {
+        /// The directory.
+        dir: PathBuf,
+        /// The first such entry.
+        entry: String,
+    },
+    /// The files contradict each other although all checksums are valid. This is a bug.
+    #[error("{path} contradicts itself: {what}")]
+    Contradiction {
+        /// The file.
+        path: PathBuf,
+        /// A description of the contradiction.
+        what: String,
+    },
+}
+
+impl OpenError {
+    /// Whether the only problem is a lack of space. Opening can then succeed once there is space.
+    pub fn is_for_want_of_room(&self) -> bool {
+        matches!(self, OpenError::Io { verb, source, .. } if is_no_room(source.kind()) && *verb != SYNC)
+    }
+
+    /// Returns a function that wraps the I/O error of an attempt to `verb` the file `path`.
+    pub fn io(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError + use<> {
+        let path = path.to_owned();
+        move |source| OpenError::Io { verb, path, source }
+    }
+}
+
+/// Converts a write failure that occurs while a directory is opened.
+pub(crate) fn from_failure(f: Failure) -> OpenError {
+    OpenError::Io {
+        verb: f.verb,
+        path: f.path.clone(),
+        source: f.into(),
+    }
+}
+
+/// The reason why records could not be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The record on disk fails its checksum. The caller should read it from another node.
+    #[error("record {index} is damaged on disk")]
+    Damaged {
+        /// The first record that can't be read.
+        index: u64,
+    },
+    /// The log does not hold the record, for example because it was trimmed.
+    #[error("record {index} is not in the log")]
+    NotFound {
+        /// The requested index.
+        index: u64,
+    },
+    /// A file operation failed, or the storage was closed.
+    #[error("could not read record {index}: {message}")]
+    Io {
+        /// The requested index.
+        index: u64,
+        /// The error's text.
+        message: String,
+    },
+}
+
+/// A failed write or sync, which is fatal for this process. The state of all unsynced data is unknown, and a second fsync proves nothing,
+/// so every later operation fails too.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("could not {verb} {path}: {message}; nothing can be written any more, the process must end")]
+pub struct Failure {
+    /// The operation.
+    pub verb: &'static str,
+    /// The file or directory.
+    pub path: PathBuf,
+    /// The text of the operating system's error.
+    pub message: String,
+    /// The error's kind, such as `StorageFull`.
+    pub kind: io::ErrorKind,
+}
+
+impl Failure {
+    /// Whether the only problem is a full disk. A failed sync is always worse than that, whatever its error.
+    pub(crate) fn is_for_want_of_room(&self) -> bool {
+        is_no_room(self.kind) && self.verb != SYNC
+    }
+
+    pub(crate) fn too_large(path: &Path) -> Failure {
+        Failure {
+            verb: "write",
+            path: path.to_owned(),
+            message: "it would be larger than 4 GiB".to_owned(),
+            kind: io::ErrorKind::FileTooLarge,
+        }
+    }
+
+    pub(crate) fn new(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure + use<> {
+        let path = path.to_owned();
+        move |e| Failure {
+            verb,
+            path,
+            message: e.to_string(),
+            kind: e.kind(),
+        }
+    }
+}
+
+impl From<Failure> for io::Error {
+    fn from(f: Failure) -> io::Error {
+        io::Error::new(f.kind, f)
+    }
+}

@@ -1,0 +1,403 @@
+//! Opens a data directory: locks it, formats it when it is empty, and recovers what is in it.
+
+use super::found::{self, Found};
+use super::scan::{Scan, rotten};
+use crate::files::beginning::{self, Beginning};
+use crate::files::damage::Known;
+use crate::files::dir_lock::Hold;
+use crate::files::end::{END, EndFile, Witness};
+use crate::files::file;
+use crate::files::index::LogIndex;
+use crate::files::layout::Layout;
+use crate::files::metadata::Metadata;
+use crate::files::patch::Patches;
+use crate::files::patient::PatientFiles;
+use crate::files::persisted::{
+    IDENTITY, IDENTITY_MAGIC, VOTE, VOTE_MAGIC, decode_identity, decode_vote, encode_identity, encode_vote,
+};
+use crate::files::slots::Slots;
+use crate::files::spares::Space;
+use crate::log::state::Shared;
+use crate::log::write_queue::{Core, Io};
+use crate::log::writer::{Active, Reached, Writer, first_bytes};
+use crate::record::error::{OpenError, from_failure};
+use crate::record::format::{Follows, Position, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::record::image::Cursor;
+use crate::record::model::{Identity, Options, Recovered};
+use redoubt_env::Env;
+use redoubt_env::files::{DirLock, Files, Mode};
+use redoubt_types::NodeId;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+/// The name of the directory of bases, within the data directory.
+pub const BASES: &str = "bases";
+/// Entries of a data directory that this module does not look at.
+const FOREIGN_OK: [&str; 4] = ["LOCK", "metadata", "lost+found", BASES];
+/// The maximum size of an editlog.
+pub const SEGMENT_BYTES_MAX: u32 = 1024 * 1024 * 1024;
+
+pub(crate) fn open(
+    env: &Env,
+    dir: &Path,
+    name: &str,
+    mut options: Options,
+    metadata: Arc<dyn Metadata>,
+) -> Result<(Core, Recovered), OpenError> {
+    options.segment_bytes = options
+        .segment_bytes
+        .clamp(2 * SEGMENT_HEADER_BYTES, SEGMENT_BYTES_MAX);
+    let files = &**env.files();
+    let hold = Hold::new(lock_dir(files, dir)?);
+    if let Ok(Some(name)) = files.volume(dir).map(|volume| volume.copies_on_write) {
+        tracing::warn!(
+            dir = %dir.display(),
+            "{name} writes new blocks even where a file is overwritten, so no room can be kept in hand: on a full disk this node may have to \
+             end. Use ext4 or XFS"
+        );
+    }
+    let names = files.list(dir).map_err(OpenError::io("list", dir))?;
+    if !names.iter().any(|n| n == IDENTITY) {
+        format(env, dir, name, &options, &names)?;
+    }
+    let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
+    let space = Arc::new(space);
+    // All later writes wait for space, except those that the log can do without.
+    let patient = PatientFiles::new(env.files().clone(), space.clone());
+    let patient = env.clone().with_files(Arc::new(patient));
+    let (identity_slots, identity) = load_identity(&**patient.files(), dir, name)?;
+    let (vote_slots, vote) = load_vote(&**patient.files(), dir)?;
+    let log = Log::recover(&patient, dir, &options, identity.node, &*metadata, &space)?;
+
+    let ids = log.index.ids.clone();
+    let committed_end = log.index.committed_end.min(ids.end);
+    let recovered = Recovered {
+        identity,
+        vote,
+        last: ids.last(),
+        committed: committed_end.checked_sub(1).and_then(|i| ids.get(i)),
+        truncated_bytes: log.torn_bytes,
+        beginning: log.beginning.map(|b| b.state),
+    };
+    let known = Known { patches: log.patches };
+    let durable = Position {
+        segment: log.active.header.segment,
+        offset: log.active.end.offset,
+    };
+    let shared = Shared {
+        ids,
+        places: log.index.places,
+        generations: log.generations,
+        layout: log.layout,
+        durable,
+        first_segment: log.first_segment,
+        ..Shared::default()
+    };
+    let reached = Reached {
+        next_index: shared.ids.end,
+        committed_end,
+    };
+    let writer = Writer::new(
+        &patient,
+        dir,
+        options,
+        metadata.clone(),
+        space.clone(),
+        log.active,
+        reached,
+    )?;
+    let io = Io {
+        writer,
+        vote: vote_slots,
+        identity: identity_slots,
+        metadata,
+        hold,
+    };
+    Ok((
+        Core::new(
+            io,
+            Arc::new(Mutex::new(shared)),
+            known,
+            space,
+            env,
+            options,
+            dir.to_owned(),
+        ),
+        recovered,
+    ))
+}
+
+pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>, OpenError> {
+    files.create_dir(dir).map_err(OpenError::io("create", dir))?;
+    files.lock_dir(dir).map_err(|e| match e.kind() {
+        io::ErrorKind::WouldBlock => OpenError::Locked { dir: dir.to_owned() },
+        _ => OpenError::io("lock", dir)(e),
+    })
+}
+
+/// Formats an empty directory for a node. The identity is written last, and marks the directory as formatted. Without it no node has used
+/// the directory, so the remains of a crashed format are replaced.
+fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]) -> Result<(), OpenError> {
+    let files = &**env.files();
+    refuse_orphans(files, dir, names)?;
+    for entry in names {
+        let ours =
+            entry == VOTE || entry == END || entry.ends_with(".new") || FOREIGN_OK.contains(&entry.as_str());
+        if !ours && file::number_of(entry) != Some(1) {
+            return Err(OpenError::NotOurs {
+                dir: dir.to_owned(),
+                entry: entry.clone(),
+            });
+        }
+    }
+    let node = mint(env, dir, name)?;
+    let identity = Identity {
+        node,
+        name: name.to_owned(),
+        cluster: None,
+    };
+    Slots::create(files, &dir.join(VOTE), VOTE_MAGIC, &encode_vote(None))?;
+    let header = SegmentHeader {
+        segment: 1,
+        generation: env.random_nonzero(),
+        node: node.get(),
+        follows: Follows::Nothing,
+        previous_end: Position {
+            segment: 0,
+            offset: 0,
+        },
+        previous_link: 0,
+        durable: Position {
+            segment: 0,
+            offset: 0,
+        },
+        next_index: 0,
+        before: None,
+    };
+    file::create(files, dir, &header, first_bytes(options), None).map_err(from_failure)?;
+    let durable = Position {
+        segment: 1,
+        offset: SEGMENT_HEADER_BYTES,
+    };
+    EndFile::create(files, dir, Witness { durable, header })?;
+    Slots::create(
+        files,
+        &dir.join(IDENTITY),
+        IDENTITY_MAGIC,
+        &encode_identity(&identity),
+    )?;
+    files.sync_dir(dir).map_err(OpenError::io("sync", dir))
+}
+
+/// Creates a new node id. No vote or acknowledgement from the directory's past binds it (H6).
+fn mint(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
+    let random = if redoubt_env::planted::on("h06_identity_by_name") {
+        u64::from(crc32fast::hash(name.as_bytes()))
+    } else {
+        env.random_nonzero()
+    };
+    NodeId::new(random).ok_or_else(|| OpenError::Contradiction {
+        path: dir.to_owned(),
+        what: "a random identity was 0".to_owned(),
+    })
+}
+
+/// Refuses a directory that has a vote or records but no identity. That can only mean that the identity was lost.
+fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(), OpenError> {
+    let missing = || OpenError::Missing {
+        path: dir.join(IDENTITY),
+    };
+    if names.iter().any(|n| n == VOTE) && load_vote(files, dir)?.1.is_some() {
+        return Err(missing());
+    }
+    if names
+        .iter()
+        .any(|n| file::range_of(n).is_some() || beginning::is_one(n))
+    {
+        return Err(missing());
+    }
+    for number in names.iter().filter_map(|n| file::number_of(n)) {
+        let path = file::path_of(dir, number);
+        let file = files
+            .open(&path, Mode::Read)
+            .map_err(OpenError::io("open", &path))?;
+        let bytes = file::read_all(&*file, &path)?;
+        if bytes.iter().skip(SEGMENT_HEADER_BYTES as usize).any(|b| *b != 0) {
+            return Err(missing());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the directory's identity, and whether a copy of it is damaged. Changes nothing.
+pub(crate) fn peek_identity(files: &dyn Files, dir: &Path) -> Result<(Identity, bool), OpenError> {
+    let path = dir.join(IDENTITY);
+    let (payload, damaged) = Slots::peek(files, &path, IDENTITY_MAGIC)?;
+    let identity = decode_identity(&payload).ok_or_else(|| garbled(&path))?;
+    Ok((identity, damaged))
+}
+
+/// Whether a copy of the vote is damaged. Changes nothing.
+pub(crate) fn peek_vote(files: &dyn Files, dir: &Path) -> Result<bool, OpenError> {
+    let path = dir.join(VOTE);
+    let (payload, damaged) = Slots::peek(files, &path, VOTE_MAGIC)?;
+    decode_vote(&payload).ok_or_else(|| garbled(&path))?;
+    Ok(damaged)
+}
+
+fn load_identity(files: &dyn Files, dir: &Path, name: &str) -> Result<(Slots, Identity), OpenError> {
+    let path = dir.join(IDENTITY);
+    let (slots, payload) = Slots::load(files, &path, IDENTITY_MAGIC)?;
+    let identity = decode_identity(&payload).ok_or_else(|| garbled(&path))?;
+    if identity.name != name {
+        return Err(OpenError::Foreign {
+            path,
+            found: identity.name,
+            wanted: name.to_owned(),
+        });
+    }
+    Ok((slots, identity))
+}
+
+fn load_vote(
+    files: &dyn Files,
+    dir: &Path,
+) -> Result<(Slots, Option<crate::record::model::Vote>), OpenError> {
+    let path = dir.join(VOTE);
+    let (slots, payload) = Slots::load(files, &path, VOTE_MAGIC).map_err(|e| match e {
+        OpenError::Io { source, path, .. } if source.kind() == io::ErrorKind::NotFound => {
+            OpenError::Missing { path }
+        }
+        other => other,
+    })?;
+    let vote = decode_vote(&payload).ok_or_else(|| garbled(&path))?;
+    Ok((slots, vote))
+}
+
+fn garbled(path: &Path) -> OpenError {
+    OpenError::Contradiction {
+        path: path.to_owned(),
+        what: "its content does not parse".to_owned(),
+    }
+}
+
+/// The recovered log, ready for writing.
+struct Log {
+    first_segment: u32,
+    beginning: Option<Beginning>,
+    index: LogIndex,
+    generations: BTreeMap<u32, u64>,
+    layout: Layout,
+    active: Active,
+    torn_bytes: u64,
+    patches: Patches,
+}
+
+impl Log {
+    fn recover(
+        env: &Env,
+        dir: &Path,
+        options: &Options,
+        node: NodeId,
+        metadata: &dyn Metadata,
+        space: &Space,
+    ) -> Result<Log, OpenError> {
+        let scan = Scan::of(env, dir, node, metadata, &mut |_| {})?;
+        if let Some(gap) = scan.gaps.first() {
+            return Err(rotten(&scan.layout, dir, gap));
+        }
+        let files = &**env.files();
+        for spoilt in &scan.spoilt_merged {
+            spoilt.mend(files, dir)?;
+        }
+        for spoilt in &scan.spoilt {
+            spoilt.mend(files, dir)?;
+        }
+        // Remove the unused files only now that the log has been read without them.
+        found::remove(files, dir, &scan.leftovers).map_err(from_failure)?;
+        if let Some(beginning) = scan.beginning.as_ref().filter(|_| scan.beginning_is_spoilt) {
+            beginning.publish(files, dir, space).map_err(from_failure)?;
+        }
+        let found = &scan.last;
+        // A merged file is never written to, so continue in a new editlog. The log ends in a merged file only if later editlogs were lost
+        // without a witness.
+        let cut = scan.cut || found.lies.part.is_some();
+        let active = if cut && !redoubt_env::planted::on("h07_torn_end_is_kept") {
+            cut_here(env, dir, options, found, scan.end, &scan.index, space)?
+        } else {
+            Active {
+                file: found.file(files)?,
+                header: found.header,
+                header_crc: found.crc,
+                end: scan.end,
+                file_bytes: scan.file_bytes,
+                log: scan.log,
+                is_patched: scan.patches.any_in(found.header.segment),
+            }
+        };
+        let mut generations = scan.generations;
+        generations.insert(active.header.segment, active.header.generation);
+        let mut layout = scan.layout;
+        // A later editlog may exist that was created for a seal that was never written. Ignore the end that its header gives.
+        layout.ends.retain(|number, _| *number < active.header.segment);
+        let first_segment = scan.beginning.as_ref().map_or(0, |b| b.segment);
+        if active.header.follows != Follows::Nothing {
+            let end = active.header.previous_end;
+            layout.ends.insert(end.segment, end.offset);
+        }
+        layout.trim(first_segment);
+        Ok(Log {
+            first_segment,
+            beginning: scan.beginning,
+            index: scan.index,
+            generations,
+            layout,
+            active,
+            torn_bytes: scan.torn_bytes,
+            patches: scan.patches,
+        })
+    }
+}
+
+/// Cuts off a torn end permanently. The log continues in a new editlog, whose header says where the old one ends. No torn byte is
+/// overwritten, and none can be mistaken for a record again, whatever later marks say.
+fn cut_here(
+    env: &Env,
+    dir: &Path,
+    options: &Options,
+    torn: &Found,
+    end: Cursor,
+    index: &LogIndex,
+    space: &Space,
+) -> Result<Active, OpenError> {
+    let number = torn.header.segment;
+    let here = Position {
+        segment: number,
+        offset: end.offset,
+    };
+    let header = SegmentHeader {
+        segment: number + 1,
+        generation: env.random_nonzero(),
+        node: torn.header.node,
+        follows: Follows::Cut,
+        previous_end: here,
+        previous_link: end.link,
+        durable: here,
+        next_index: index.ids.end,
+        before: Some(torn.header.copy(torn.crc)),
+    };
+    let spare = space.take();
+    let created =
+        file::create(&**env.files(), dir, &header, first_bytes(options), spare).map_err(from_failure)?;
+    Ok(Active {
+        file: created.file,
+        header,
+        header_crc: created.header_crc,
+        end: Cursor::start(created.header_crc),
+        file_bytes: created.bytes,
+        log: Default::default(),
+        is_patched: false,
+    })
+}

@@ -1,0 +1,321 @@
+//! Derives the log's contents and its end from the bytes of the editlogs.
+//!
+//! Recovery classifies all damage (H7). A *torn* write was never acknowledged, and is cut off. *Corruption* affects data that was durable,
+//! and is never cut off. The module is pure: it takes bytes and returns decisions.
+//!
+//! Every header states up to where the log was durable when it was written. That statement was true whether or not the header's own write
+//! survived. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption.
+//! Bytes after the damage that look like a record are not accepted as a record. They count only as a witness, which is safe because the
+//! checksum binds a header to this file and position.
+
+use super::gap;
+use crate::files::index::{LogIndex, SegmentLog};
+use crate::files::patch::{Gap, Patches};
+use crate::record::format::{Follows, Kind, Position, RECORD_ALIGN, RecordHeader, SEGMENT_HEADER_BYTES};
+use crate::record::image::{Cursor, Image, Sealed, record_at};
+use crate::record::model::LogId;
+use std::collections::BTreeMap;
+
+/// The result of reading an editlog's records as far as they are valid.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Walked {
+    pub(crate) log: SegmentLog,
+    pub(crate) end: Cursor,
+    pub(crate) sealed: Option<Sealed>,
+    /// The offset where reading resumed after the last patch.
+    pub(crate) patched_to: Option<u32>,
+    /// The truncations that were read: the offset of each, and the first index that it removed.
+    pub(crate) removals: Vec<(u32, u64)>,
+    /// The offset and term of each record that was read. Filled only if there are patches.
+    pub(crate) terms: Vec<(u32, u64)>,
+}
+
+/// The reason why recovery stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Durable data is damaged. `gap` describes the missing records, unless the surrounding data does not determine them.
+    Rot {
+        segment: u32,
+        offset: u32,
+        index: u64,
+        gap: Option<Gap>,
+    },
+    /// The checksums are valid, but the contents do not fit. The cause is a bug, files of two histories in one directory, or the contents
+    /// of an earlier gap. `term` is the term of the record that does not fit.
+    Contradiction {
+        segment: u32,
+        what: String,
+        term: Option<u64>,
+    },
+    /// The editlog that must follow is missing.
+    Missing { segment: u64 },
+}
+
+/// The state of the bytes after the last valid record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tail {
+    /// Only zeros follow, so the log continues here.
+    Clean,
+    /// A write that was never acknowledged. `bytes` of it are cut off.
+    Torn { bytes: u64 },
+    /// Durable data that can't be read.
+    Rot,
+}
+
+/// Reads records while their checksums and links are valid, up to `stop` if given. At an invalid record, it continues in the newest of the
+/// `patches` for that place.
+///
+/// # Errors
+/// A contradiction, when a record with valid checksums does not continue the log that `before` begins.
+pub(crate) fn walk(
+    image: &Image<'_>,
+    before: &LogIndex,
+    stop: Option<u32>,
+    patches: &Patches,
+) -> Result<Walked, Verdict> {
+    let mut log = SegmentLog::default();
+    let mut end = Cursor::start(image.header_crc);
+    let (mut sealed, mut patched_to) = (None, None);
+    let (mut removals, mut terms) = (Vec::new(), Vec::new());
+    while sealed.is_none() && stop != Some(end.offset) {
+        let at = Position {
+            segment: image.header.segment,
+            offset: end.offset,
+        };
+        let record = record_at(image, at).filter(|(header, _)| header.link == end.link);
+        let Some((header, crc)) = record else {
+            let Some(patch) = patches.continuing(image.header.generation, at, end.link) else {
+                break;
+            };
+            let removed = patch.removes_from.map(|from| {
+                let mut removed = log.clone();
+                removed.truncate(from);
+                removed
+            });
+            if !removed.as_ref().unwrap_or(&log).takes_all(&before.ids, patch) {
+                break;
+            }
+            log = removed.unwrap_or(log);
+            removals.extend(patch.removes_from.map(|from| (end.offset, from)));
+            for (id, place) in &patch.records {
+                match place {
+                    Some(place) => log.push(*id, *place),
+                    None => log.miss(*id),
+                }
+            }
+            // Start a new place: no reader can walk across the gap, even if it held only marks.
+            log.places.miss();
+            end = patch.resume;
+            patched_to = Some(end.offset);
+            continue;
+        };
+        match header.kind {
+            Kind::Log(_) => {
+                let id = LogId {
+                    term: header.term,
+                    leader: header.leader,
+                    index: header.index,
+                };
+                if !log.takes(&before.ids, id) {
+                    let what = format!("the record at byte {} has id {id:?}", end.offset);
+                    return Err(Verdict::Contradiction {
+                        segment: at.segment,
+                        what,
+                        term: Some(id.term),
+                    });
+                }
+                log.push(id, at);
+                if !patches.all().is_empty() {
+                    terms.push((end.offset, id.term));
+                }
+            }
+            Kind::Truncate => {
+                log.truncate(header.index);
+                removals.push((end.offset, header.index));
+            }
+            Kind::Mark => {}
+            Kind::Seal => {
+                sealed = Some(Sealed {
+                    next_segment: header.term,
+                    next_generation: header.leader,
+                });
+            }
+        }
+        log.committed_end = log.committed_end.max(header.committed_end);
+        // `record_at` has refused any span that would overflow an editlog's 32-bit offsets.
+        end = Cursor {
+            offset: end.offset + header.span() as u32,
+            link: crc,
+        };
+    }
+    Ok(Walked {
+        log,
+        end,
+        sealed,
+        patched_to,
+        removals,
+        terms,
+    })
+}
+
+/// Classifies the bytes after the last valid record, which ends at `end`.
+pub(crate) fn judge_tail(image: &Image<'_>, end: u32) -> Tail {
+    let rest = image.bytes.get(end as usize..).unwrap_or_default();
+    let Some(last) = rest.iter().rposition(|b| *b != 0) else {
+        return Tail::Clean;
+    };
+    let here = Position {
+        segment: image.header.segment,
+        offset: end,
+    };
+    if highest_mark(image, end) > Some(here) && !redoubt_env::planted::on("h07_rot_is_cut") {
+        return Tail::Rot;
+    }
+    Tail::Torn {
+        bytes: last as u64 + 1,
+    }
+}
+
+/// Returns the highest durable position that any valid header at or after `from` states. The payload need not be valid, because the
+/// statement was true when the header was written.
+pub(crate) fn highest_mark(image: &Image<'_>, from: u32) -> Option<Position> {
+    let segment = image.header.segment;
+    (from as usize..image.bytes.len())
+        .step_by(RECORD_ALIGN as usize)
+        .filter_map(|offset| {
+            let at = Position {
+                segment,
+                offset: offset as u32,
+            };
+            RecordHeader::decode(&image.bytes[offset..], image.header.generation, at)
+        })
+        .map(|(header, _)| header.durable)
+        .max()
+}
+
+/// How an editlog ends, given the editlog after it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// The next editlog continues from the position that its header gives.
+    Continued,
+    /// The log ends at the cursor. Writing continues in this file, unless `cut` is set.
+    Last { end: Cursor, torn_bytes: u64, cut: bool },
+}
+
+/// The result of recovering one editlog.
+pub(crate) struct Judged {
+    pub(crate) log: SegmentLog,
+    pub(crate) end: End,
+    /// The truncations, as in [`Walked`].
+    pub(crate) removals: Vec<(u32, u64)>,
+    /// The records' terms, as in [`Walked`].
+    pub(crate) terms: Vec<(u32, u64)>,
+}
+
+impl Judged {
+    fn new(walked: Walked, end: End) -> Self {
+        Judged {
+            log: walked.log,
+            end,
+            removals: walked.removals,
+            terms: walked.terms,
+        }
+    }
+}
+
+/// For each gap, the term of a later record that did not fit the records before the gap. The gap must have contained a truncation of all
+/// earlier records with a higher term.
+pub(crate) type Learnt = BTreeMap<Position, u64>;
+
+/// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.
+///
+/// # Errors
+/// When it finds corruption or a contradiction, or when the next editlog is missing.
+pub(crate) fn segment(
+    image: &Image<'_>,
+    next: Option<&Image<'_>>,
+    next_is_last: bool,
+    before: &LogIndex,
+    patches: &Patches,
+    learnt: &Learnt,
+) -> Result<Judged, Verdict> {
+    let number = image.header.segment;
+    let stop = match next.map(|n| n.header) {
+        Some(n) if n.follows == Follows::Cut => Some(n.previous_end.offset),
+        _ => None,
+    };
+    let walked = walk(image, before, stop, patches)?;
+    let rot = |walked: &Walked| {
+        let index = walked.log.next_index(&before.ids);
+        Verdict::Rot {
+            segment: number,
+            offset: walked.end.offset,
+            index,
+            gap: gap::behind(image, next.map(|n| n.header), walked, before, learnt),
+        }
+    };
+    // Ends the log here and classifies the remaining bytes. A torn end is always cut off, and a clean end only if necessary.
+    let ends = |walked: Walked, cut_if_clean| {
+        // A patch that reaches the end replaces lost records. The log then needs a new editlog, so that no record is written in the place
+        // of another.
+        let patched = walked.patched_to == Some(walked.end.offset);
+        let here = Position {
+            segment: number,
+            offset: walked.end.offset,
+        };
+        let more_was_there = here < image.witness || (image.is_lost && !patched);
+        if more_was_there && !redoubt_env::planted::on("h07_rot_is_cut") {
+            return Err(rot(&walked));
+        }
+        let (torn_bytes, cut) = match judge_tail(image, walked.end.offset) {
+            Tail::Clean => (0, cut_if_clean || patched),
+            Tail::Torn { bytes } => (bytes, true),
+            Tail::Rot => return Err(rot(&walked)),
+        };
+        let end = walked.end;
+        Ok(Judged::new(walked, End::Last { end, torn_bytes, cut }))
+    };
+    let Some(next) = next else {
+        if let Some(sealed) = walked.sealed {
+            return Err(Verdict::Missing {
+                segment: sealed.next_segment,
+            });
+        }
+        return ends(walked, false);
+    };
+    let here = Position {
+        segment: number,
+        offset: walked.end.offset,
+    };
+    if here == next.header.previous_end && walked.end.link == next.header.previous_link {
+        let named = walked.sealed.map(|s| (s.next_segment, s.next_generation));
+        let wanted = Some((next.header.segment.into(), next.header.generation));
+        // A patch that ends exactly here replaces the seal too.
+        let patched = walked.patched_to == Some(here.offset);
+        if next.header.follows == Follows::Cut || named == wanted || patched {
+            return Ok(Judged::new(walked, End::Continued));
+        }
+    }
+    // The seal is missing. A crash may have come after the next editlog was created and before the seal was synced. That editlog then holds
+    // only its header. Anything else is corruption.
+    let unused = next.header.follows == Follows::Seal
+        && next_is_last
+        && next.header.durable <= here
+        && image.witness <= here
+        && highest_mark(next, SEGMENT_HEADER_BYTES).is_none();
+    if let Some(sealed) = walked.sealed {
+        let what = format!(
+            "its seal names {sealed:?}, which the next segment is not: {:?}",
+            next.header
+        );
+        return Err(Verdict::Contradiction {
+            segment: number,
+            what,
+            term: None,
+        });
+    }
+    if !unused {
+        return Err(rot(&walked));
+    }
+    ends(walked, true)
+}

@@ -1,0 +1,219 @@
+//! Handles of writable files that close while they are unused, and reopen on demand.
+//!
+//! - A file closes only when all its writes are synced, because the kernel may forget a write error of a file that nobody has open.
+//! - A handle whose name is removed or replaced is *detached*. It stays open, and never opens a later file of that name.
+//! - Reopening never creates a file. If another program removed the file, the call fails.
+
+use crate::mutex::lock;
+use crate::workers::Duty;
+use redoubt_env::Env;
+use redoubt_env::files::{File, Mode};
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+/// The errors for a system, and for a process, that has no file descriptor left.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
+/// How long an open waits for a file descriptor. It is long enough for the other journals to close theirs.
+const DESCRIPTOR_PATIENCE: Duration = Duration::from_secs(30);
+const OPEN_AGAIN: Duration = Duration::from_millis(100);
+
+/// All handles that are not detached.
+pub(super) struct Handles {
+    env: Env,
+    /// All journals share this lock, so it is never held during I/O or while waiting for a handle.
+    by_path: Mutex<BTreeMap<PathBuf, Vec<Weak<Handle>>>>,
+    closer: Duty,
+    close_every: Duration,
+}
+
+pub(super) struct Handle {
+    handles: Arc<Handles>,
+    /// Held during each call.
+    descriptor: Mutex<Descriptor>,
+}
+
+struct Descriptor {
+    /// `None` while the handle is detached.
+    path: Option<PathBuf>,
+    /// `None` while the file is closed.
+    file: Option<Arc<dyn File>>,
+    was_used: bool,
+    is_synced: bool,
+    sync_failed: bool,
+}
+
+/// Detached handles, each with its path relative to the detached file or directory.
+type Detached = Vec<(PathBuf, Arc<Handle>)>;
+
+impl Handles {
+    pub(super) fn new(env: &Env, close_every: Duration) -> io::Result<Arc<Self>> {
+        let handles = Arc::new(Handles {
+            env: env.clone(),
+            by_path: Mutex::default(),
+            closer: Duty::new(env),
+            close_every,
+        });
+        let weak = Arc::downgrade(&handles);
+        let close = move || (weak.upgrade()?.close_unused() > 0).then_some(close_every);
+        handles.closer.assign(close)?;
+        Ok(handles)
+    }
+
+    /// Wraps `file`, which was just opened at `path`.
+    pub(super) fn adopt(self: &Arc<Self>, path: &Path, file: Arc<dyn File>) -> Arc<dyn File> {
+        let handle = Arc::new(Handle {
+            handles: self.clone(),
+            descriptor: Mutex::new(Descriptor {
+                path: None,
+                file: Some(file),
+                was_used: true,
+                // A killed process may have left writes in the page cache.
+                is_synced: false,
+                sync_failed: false,
+            }),
+        });
+        self.name(&handle, path.to_owned());
+        handle
+    }
+
+    fn name(&self, handle: &Arc<Handle>, path: PathBuf) {
+        lock(&handle.descriptor).path = Some(path.clone());
+        lock(&self.by_path)
+            .entry(path)
+            .or_default()
+            .push(Arc::downgrade(handle));
+        self.closer.wake_within(self.close_every);
+    }
+
+    /// Detaches the handles of `path` and of all files below it.
+    pub(super) fn detach(&self, path: &Path) -> Detached {
+        let mut detached = Detached::new();
+        for (name, handles) in lock(&self.by_path).range_mut(path.to_owned()..) {
+            let Ok(rest) = name.strip_prefix(path) else { break };
+            detached.extend(
+                handles
+                    .drain(..)
+                    .filter_map(|h| Some((rest.to_owned(), h.upgrade()?))),
+            );
+        }
+        for (_, handle) in &detached {
+            let mut descriptor = lock(&handle.descriptor);
+            // If this fails, the handle's next call fails too.
+            drop(self.reopen(&mut descriptor));
+            descriptor.path = None;
+        }
+        detached
+    }
+
+    /// Reattaches detached handles whose file or directory is now called `path`.
+    pub(super) fn attach(&self, detached: Detached, path: &Path) {
+        for (rest, handle) in detached {
+            self.name(&handle, path.iter().chain(&rest).collect());
+        }
+    }
+
+    fn reopen(&self, descriptor: &mut Descriptor) -> io::Result<Arc<dyn File>> {
+        descriptor.was_used = true;
+        if let Some(file) = &descriptor.file {
+            return Ok(file.clone());
+        }
+        let path = descriptor.path.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let file = self.open_patiently(path, Mode::Write)?;
+        self.closer.wake_within(self.close_every);
+        Ok(descriptor.file.insert(file).clone())
+    }
+
+    /// Opens a file, and waits if no file descriptor is free. An error would count as a failed write, which closes the journal's copy.
+    pub(super) fn open_patiently(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
+        let until = self.env.now().plus(DESCRIPTOR_PATIENCE);
+        loop {
+            match self.env.files().open(path, mode) {
+                Err(e) if matches!(e.raw_os_error(), Some(ENFILE | EMFILE)) && self.env.now() < until => {
+                    self.env.block(OPEN_AGAIN)
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    /// Closes the files that were not used since the last call. Returns how many stay open.
+    pub(super) fn close_unused(&self) -> usize {
+        let mut all = Vec::new();
+        lock(&self.by_path).retain(|_, handles| {
+            handles.retain(|handle| handle.strong_count() > 0);
+            all.extend(handles.iter().cloned());
+            !handles.is_empty()
+        });
+        let alive = all.iter().filter_map(Weak::upgrade);
+        alive.filter(|handle| !handle.close_if_unused()).count()
+    }
+}
+
+impl Handle {
+    /// Closes the file if it is synced and unused. Returns whether it is now closed.
+    fn close_if_unused(&self) -> bool {
+        let Ok(mut descriptor) = self.descriptor.try_lock() else {
+            return false;
+        };
+        let was_used = std::mem::take(&mut descriptor.was_used);
+        if !was_used && descriptor.is_synced && descriptor.path.is_some() {
+            descriptor.file = None;
+        }
+        descriptor.file.is_none()
+    }
+
+    fn read<T>(&self, call: impl FnOnce(&dyn File) -> io::Result<T>) -> io::Result<T> {
+        let mut descriptor = lock(&self.descriptor);
+        call(&*self.handles.reopen(&mut descriptor)?)
+    }
+
+    fn change(&self, call: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<()> {
+        let mut descriptor = lock(&self.descriptor);
+        descriptor.is_synced = false;
+        call(&*self.handles.reopen(&mut descriptor)?)
+    }
+}
+
+impl File for Handle {
+    fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        self.read(|file| file.read_at(buf, pos))
+    }
+
+    fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
+        self.change(|file| file.write_at(bufs, pos))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let mut descriptor = lock(&self.descriptor);
+        let synced = self.handles.reopen(&mut descriptor)?.sync_data();
+        descriptor.sync_failed |= synced.is_err();
+        descriptor.is_synced = !descriptor.sync_failed;
+        synced
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.read(|file| file.len())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(|file| file.set_len(len))
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        self.change(|file| file.allocate(len))
+    }
+
+    fn taken(&self) -> io::Result<u64> {
+        self.read(|file| file.taken())
+    }
+
+    fn forget(&self, pos: u64, len: u64) {
+        if let Ok(file) = self.handles.reopen(&mut lock(&self.descriptor)) {
+            file.forget(pos, len);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Runs the background work of an open log: scrubs, spares, merges and the removal of trimmed files.
+//!
+//! Each job runs when an event makes it due. It polls only while the disk refuses its requests.
+
+use super::merge::{Merge, Merging, Stopped};
+use super::scrub::{Checked, Scrub};
+use crate::log::write_queue::{Core, Op};
+use crate::mutex::lock;
+use crate::workers::Duty;
+use redoubt_env::Env;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+/// Gives the background duties their steps, and sets their first alarms.
+pub(crate) fn start(core: &Arc<Core>, env: &Env) -> io::Result<()> {
+    let (duties, options) = (&core.duties, &core.options);
+    assign(core, &duties.remove, remove_step)?;
+    assign(core, &duties.provide, provide_step)?;
+    assign(core, &duties.merge, merge_steps(env.clone()))?;
+    assign(core, &duties.scrub, scrub_step)?;
+    assign(core, &duties.revive, revive_step)?;
+    duties.provide.wake();
+    duties.merge.wake_within(options.merge_every);
+    duties
+        .scrub
+        .wake_within(first_scrub_after(options.scrub_every, env.random_bytes()));
+    duties.revive.wake_within(REVIVE_EVERY);
+    Ok(())
+}
+
+/// Assigns a step that runs only until the storage ends, and does not keep the storage alive.
+fn assign(
+    core: &Arc<Core>,
+    duty: &Duty,
+    mut step: impl FnMut(&Core) -> Option<Duration> + Send + 'static,
+) -> io::Result<()> {
+    let core = Arc::downgrade(core);
+    duty.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
+}
+
+/// Returns a random time in the second half of the period. A node opens all its journals at once, and they should not scrub at once.
+fn first_scrub_after(every: Duration, random: [u8; 2]) -> Duration {
+    every - every / (2 << u16::BITS) * u32::from(u16::from_le_bytes(random))
+}
+
+fn scrub(core: &Core) -> Scrub {
+    Scrub {
+        files: core.files.clone(),
+        dir: core.dir.clone(),
+        shared: core.shared.clone(),
+        known: core.known.clone(),
+    }
+}
+
+/// Returns a callback that pauses long enough to keep the rate at `bytes_per_second`.
+fn pace(core: &Core, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
+    let per_second = bytes_per_second.max(1) as f64;
+    move |bytes| core.pause(Duration::from_secs_f64(bytes as f64 / per_second))
+}
+
+/// Implements [`Storage::check`](crate::Storage::check). `work` must cause the queue to be processed.
+pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl FnOnce()) -> Checked {
+    let mut checked = Checked::default();
+    scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && pace(bytes));
+    // The writing thread checks the slots. Otherwise a slot that is being written would look damaged.
+    let (answer, answered) = mpsc::channel();
+    core.submit(Op::CheckSlots(Box::new(move |mended| drop(answer.send(mended)))));
+    work();
+    match answered.recv() {
+        Ok(mended) => checked.mended = mended,
+        Err(_) => checked
+            .unchecked
+            .push("the vote and the identity: the storage has ended".to_owned()),
+    }
+    {
+        let mut tally = lock(&core.tally);
+        tally.copies_mended += checked.mended.len() as u64;
+        tally.passes += 1;
+    }
+    for name in &checked.mended {
+        tracing::error!("one of the two copies in {name} was damaged, and was made again from the other");
+    }
+    for rot in &checked.rot {
+        core.found(rot);
+    }
+    checked
+}
+
+/// The interval between attempts to make a spare while the disk refuses.
+const PROVIDE_EVERY: Duration = Duration::from_millis(250);
+/// The pause between two steps of filling a spare. It leaves the disk to the log's syncs most of the time.
+const FILL_EVERY: Duration = Duration::from_millis(20);
+
+/// Does one step of making the log's spares.
+fn provide_step(core: &Core) -> Option<Duration> {
+    if core.space.is_starved() {
+        core.duties.remove.wake();
+    }
+    match core.held.change(|| core.space.provide())? {
+        Ok(_) if core.space.is_short() => Some(Duration::ZERO),
+        Ok(true) => Some(FILL_EVERY),
+        Ok(false) => core.space.lacks_anything().then_some(PROVIDE_EVERY),
+        Err(error) => {
+            tracing::warn!(%error, "no spare segment can be made");
+            Some(PROVIDE_EVERY)
+        }
+    }
+}
+
+/// Rereads all files.
+fn scrub_step(core: &Core) -> Option<Duration> {
+    let checked = check(core, &mut pace(core, core.options.scrub_bytes_per_second), || {});
+    for why in &checked.unchecked {
+        tracing::warn!("could not be checked: {why}");
+    }
+    tracing::info!(
+        bytes = checked.bytes,
+        damaged = checked.rot.len(),
+        "read all files again"
+    );
+    Some(core.options.scrub_every)
+}
+
+/// Implements [`Storage::merge`](crate::Storage::merge).
+pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
+    let _one_at_a_time = lock(&core.merging);
+    let mut merge = Merge {
+        core,
+        scrub: scrub(core),
+        pace: &mut |bytes| !core.is_closed() && pace(bytes),
+    };
+    match merge.run() {
+        Ok(merging) => merging,
+        Err(Stopped::NotNow(why)) => Merging::NotNow(why),
+        Err(Stopped::Rot(rot)) => {
+            core.found(&rot);
+            Merging::NotNow("what is to be merged is damaged".to_owned())
+        }
+        Err(Stopped::Failure(failure)) => {
+            let why = failure.to_string();
+            core.fail(failure);
+            Merging::NotNow(why)
+        }
+    }
+}
+
+/// The factor by which the pause is longer after a failed attempt.
+const MERGE_LATER: u32 = 6;
+
+/// Returns a step that merges one run of small editlogs each time it runs.
+fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
+    let (mut last_attempt, mut pause, mut told) = (env.now(), Duration::ZERO, String::new());
+    move |core| {
+        // A roll does not shorten the pause.
+        if let Some(left) = pause.checked_sub(env.now().since(last_attempt)) {
+            return Some(left);
+        }
+        pause = core.options.merge_every;
+        match merge(core, &mut pace(core, core.options.merge_bytes_per_second)) {
+            Merging::Nothing => return None,
+            Merging::Done { files, bytes } => tracing::info!(files, bytes, "merged editlogs into one"),
+            Merging::NotNow(why) => {
+                if why != told {
+                    tracing::warn!("editlogs are not merged now: {why}");
+                    told = why;
+                }
+                pause = pause.saturating_mul(MERGE_LATER);
+            }
+        }
+        last_attempt = env.now();
+        Some(pause)
+    }
+}
+
+/// The interval between attempts to remove trimmed files while the disk refuses.
+const REMOVE_EVERY: Duration = Duration::from_millis(500);
+/// The pause between two removals, because the log's syncs wait while a file's blocks are freed.
+const NEXT_FILE_AFTER: Duration = Duration::from_millis(20);
+
+/// Implements [`Storage::remove_trimmed`](crate::Storage::remove_trimmed). Calls `goes_on` before each file.
+pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) -> usize {
+    let first = lock(&core.shared).first_segment;
+    if first <= core.removed_before.load(Ordering::SeqCst) {
+        return 0;
+    }
+    let _one_at_a_time = lock(&core.merging);
+    let mut merge = Merge {
+        core,
+        scrub: scrub(core),
+        pace: goes_on,
+    };
+    match merge.remove_before(first) {
+        Ok(Some(count)) => {
+            core.removed_before.store(first, Ordering::SeqCst);
+            count
+        }
+        Ok(None) => 0,
+        // On a copy-on-write file system, even a removal needs space. Retry later.
+        Err(failure) if failure.is_for_want_of_room() => {
+            tracing::warn!(%failure, "editlogs that a base covers are left");
+            0
+        }
+        Err(failure) => {
+            core.fail(failure);
+            0
+        }
+    }
+}
+
+/// Removes the files of trimmed editlogs.
+fn remove_step(core: &Core) -> Option<Duration> {
+    core.begin_meanwhile();
+    let files = remove_trimmed(core, &mut |_| core.pause(NEXT_FILE_AFTER));
+    if files > 0 {
+        tracing::info!(files, "removed editlogs that a base covers");
+    }
+    let some_are_left = lock(&core.shared).first_segment > core.removed_before.load(Ordering::SeqCst);
+    some_are_left.then_some(REMOVE_EVERY)
+}
+
+/// The interval between attempts to reopen the metadata store.
+const REVIVE_EVERY: Duration = Duration::from_secs(10);
+
+/// Tries to move the metadata from memory back to its disk.
+fn revive_step(core: &Core) -> Option<Duration> {
+    core.revive_metadata();
+    core.metadata_needs_revival().then_some(REVIVE_EVERY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_scrubs_are_spread_over_the_second_half_of_the_period() {
+        let day = Duration::from_secs(24 * 3600);
+        let hours = [0, 0x8000, u16::MAX].map(|r| first_scrub_after(day, r.to_le_bytes()).as_secs() / 3600);
+        assert_eq!(hours, [24, 18, 12]);
+        assert!(first_scrub_after(Duration::MAX, [255; 2]) > Duration::MAX / 2);
+    }
+}

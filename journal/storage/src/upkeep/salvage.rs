@@ -1,0 +1,184 @@
+//! Reads the intact records of a directory that is too corrupt to open, and closes its gaps.
+//!
+//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller must prove that its records are the missing ones.
+//! This module checks only that they fit.
+
+use crate::files::beginning::BEGINNING;
+use crate::files::end::END;
+use crate::files::index::LogIds;
+use crate::files::merged;
+use crate::files::metadata::Metadata;
+use crate::files::patch::{self, Gap};
+use crate::files::persisted::{IDENTITY, VOTE};
+use crate::log::reader::Reader;
+use crate::log::state::Shared;
+use crate::mutex::lock;
+use crate::record::error::{Failure, OpenError, ReadError};
+use crate::record::model::{Identity, LogId, LogRecord};
+use crate::recovery::open::{lock_dir, peek_identity, peek_vote};
+use crate::recovery::scan::Scan;
+use redoubt_env::Env;
+use redoubt_env::files::DirLock;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+/// An open directory with gaps. It stays locked while this value lives.
+pub struct Salvage {
+    env: Env,
+    dir: PathBuf,
+    identity: Identity,
+    gaps: Vec<Gap>,
+    spoilt_copies: Vec<String>,
+    spoilt_headers: Vec<u32>,
+    committed_end: u64,
+    patch_number: u32,
+    ids: LogIds,
+    beginning: Option<Vec<u8>>,
+    reader: Mutex<Reader>,
+    _lock: Box<dyn DirLock>,
+}
+
+impl Salvage {
+    /// Returns the total size of the files in `dir` that [`Salvage::open`] reads.
+    ///
+    /// # Errors
+    /// When the files can't be listed or measured.
+    pub fn bytes_in(env: &Env, dir: &Path) -> std::io::Result<u64> {
+        crate::files::file::bytes_in(&**env.files(), dir)
+    }
+
+    /// Reads all editlogs in `dir` except those with a valid summary in `metadata`. Calls `progress` with the size of each file. Blocks.
+    ///
+    /// # Errors
+    /// When the directory can't be read, or when the data around some damage does not determine what is missing.
+    pub fn open(
+        env: &Env,
+        dir: &Path,
+        metadata: &dyn Metadata,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Salvage, OpenError> {
+        let files = env.files();
+        // Read the identity first, so that no lock file is created in a directory that is not a node's.
+        let (identity, identity_damaged) = peek_identity(&**files, dir)?;
+        let lock = lock_dir(&**files, dir)?;
+        let mut spoilt_copies = Vec::new();
+        spoilt_copies.extend(identity_damaged.then(|| IDENTITY.to_owned()));
+        spoilt_copies.extend(peek_vote(&**files, dir)?.then(|| VOTE.to_owned()));
+        let scan = Scan::of(env, dir, identity.node, metadata, progress)?;
+        spoilt_copies.extend(scan.beginning_is_spoilt.then(|| BEGINNING.to_owned()));
+        spoilt_copies.extend(scan.end_is_spoilt.then(|| END.to_owned()));
+        spoilt_copies.extend(scan.spoilt_merged.iter().map(merged::Found::name));
+        // Use only commit information from before the first gap. Later information may refer to records that replaced the earlier ones.
+        let first_gap = scan
+            .gaps
+            .first()
+            .map_or(u64::MAX, |gap| gap.committed_end.min(gap.first_wanted()));
+        let committed_end = scan.index.committed_end.min(scan.index.ids.end).min(first_gap);
+        let shared = Shared {
+            ids: scan.index.ids.clone(),
+            places: scan.index.places,
+            generations: scan.generations,
+            layout: scan.layout,
+            ..Shared::default()
+        };
+        let reader = Reader::new(files.clone(), dir.to_owned(), Arc::new(Mutex::new(shared)), None);
+        Ok(Salvage {
+            env: env.clone(),
+            dir: dir.to_owned(),
+            identity,
+            gaps: scan.gaps,
+            spoilt_copies,
+            spoilt_headers: scan.spoilt.iter().map(|s| s.header.segment).collect(),
+            committed_end,
+            patch_number: scan.patch_number,
+            ids: scan.index.ids,
+            beginning: scan.beginning.map(|b| b.state),
+            reader: Mutex::new(reader),
+            _lock: lock,
+        })
+    }
+
+    /// Returns the same state as [`Recovered::beginning`](crate::Recovered::beginning).
+    pub fn beginning(&self) -> Option<&[u8]> {
+        self.beginning.as_deref()
+    }
+
+    /// Returns the directory's identity.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Returns the files with one damaged copy: two-slot files, the beginning, and the tables of merged files. The next start restores that
+    /// copy from the other.
+    pub fn spoilt_copies(&self) -> &[String] {
+        &self.spoilt_copies
+    }
+
+    /// Returns the editlogs whose header block is damaged or lost. The next start rebuilds it from its copies.
+    pub fn spoilt_headers(&self) -> &[u32] {
+        &self.spoilt_headers
+    }
+
+    /// Returns the index after the last record.
+    pub fn end(&self) -> u64 {
+        self.ids.last().map_or(0, |id| id.index + 1)
+    }
+
+    /// Returns the gaps in log order.
+    pub fn gaps(&self) -> &[Gap] {
+        &self.gaps
+    }
+
+    /// Returns the index below which all records were known to be committed. It may be older than the true value, but never newer (H8).
+    pub fn committed_end(&self) -> u64 {
+        self.committed_end
+    }
+
+    /// Returns the id of the record at `index`, unless that record is missing.
+    pub fn log_id_at(&self, index: u64) -> Option<LogId> {
+        self.ids.get(index).filter(|id| id.leader != patch::MISSING)
+    }
+
+    /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Stops early at a record that
+    /// can't be read.
+    ///
+    /// # Errors
+    /// When the first record can't be read.
+    pub fn read(&self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
+        let end = end.min(self.ids.end);
+        if start >= end {
+            return Ok(Vec::new());
+        }
+        lock(&self.reader).read(start, end, bytes_max)
+    }
+
+    /// Durably fills `gap` with `records`. They are part of the log from the next start on. They MUST be the wanted records
+    /// ([`Gap::first_wanted`], [`Gap::end_wanted`]).
+    ///
+    /// # Errors
+    /// When a write fails. The gap then stays open.
+    ///
+    /// # Panics
+    /// When the records do not fit, which is a bug in the caller.
+    pub fn close_gap(&mut self, gap: &Gap, records: &[LogRecord]) -> Result<(), Failure> {
+        let indexes = records.iter().map(|r| r.id.index);
+        let first = gap.first_wanted();
+        let end = gap.end_wanted(|| first + records.len() as u64);
+        assert!(
+            indexes.eq(first..end),
+            "{} records do not fill {gap:?}",
+            records.len()
+        );
+        let number = self.patch_number + 1;
+        patch::write(
+            &**self.env.files(),
+            &self.dir,
+            (number, self.env.random_nonzero()),
+            self.identity.node,
+            gap,
+            records,
+        )?;
+        self.patch_number = number;
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+//! The threads that do the blocking work of all journals in this process.
+//!
+//! A job never waits for another job: the pool starts a thread whenever all its threads are busy. So a journal that waits for space or
+//! syncs slowly delays no other journal, and an idle journal has no thread at all.
+//!
+//! [`run`] does one job. A `Duty` is recurring work that never runs twice at once. One timer thread wakes all duties.
+
+mod duty;
+mod pool;
+#[cfg(test)]
+mod tests;
+mod time_slice;
+mod timer;
+
+pub use duty::Duty;
+pub use time_slice::TimeSlice;
+
+use redoubt_env::Env;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+use tracing::Span;
+
+/// Runs `job` off the async runtime, in the caller's tracing span. The job starts at once, and continues if the future is dropped.
+///
+/// # Errors
+/// When no thread can be started, or the job panics.
+pub fn run<T, F>(env: &Env, job: F) -> impl Future<Output = io::Result<T>> + Send + use<T, F>
+where
+    T: Send + 'static,
+    F: FnOnce() -> T + Send + 'static,
+{
+    let (answer, answered) = oneshot::channel();
+    let span = Span::current();
+    // The send fails if the caller has stopped waiting.
+    let job = move || span.in_scope(|| drop(answer.send(job())));
+    let started = pool::POOL.start(env, Box::new(job));
+    async move {
+        started?;
+        answered.await.map_err(|_| io::Error::other("a job panicked"))
+    }
+}
+
+/// No job runs under a lock of this module, so a panic leaves nothing half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

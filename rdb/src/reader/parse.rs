@@ -1,0 +1,381 @@
+//! Moves an [`RdbReader`] through the stages of a file, and adds each field and key to its summary.
+
+use super::{RdbReader, Stage, Stop, known};
+use crate::digest::{Digest, Sip};
+use crate::error::{Fault, RdbError};
+use crate::item::Watch;
+use crate::lexer::Input;
+use crate::name::KeyName;
+use crate::summary::{KeySeen, Kind, Magic, Summary};
+use crate::value::{Found, ModuleData, Value};
+use redoubt_types::{Db, Offset, ReplId};
+
+/// The first hashed byte of each kind of item in the sum of digests.
+mod tag {
+    pub(super) const KEY: u8 = b'K';
+    pub(super) const FUNCTION: u8 = b'F';
+    pub(super) const MODULE_AUX: u8 = b'A';
+}
+
+/// `RDB_OPCODE_*` of `rdb.h`.
+mod opcode {
+    /// Module metadata of the next key (Redis 8.6).
+    pub(super) const KEY_META: u8 = 243;
+    pub(super) const SLOT_INFO: u8 = 244;
+    pub(super) const FUNCTION2: u8 = 245;
+    pub(super) const MODULE_AUX: u8 = 247;
+    pub(super) const IDLE: u8 = 248;
+    pub(super) const FREQ: u8 = 249;
+    pub(super) const AUX: u8 = 250;
+    pub(super) const RESIZEDB: u8 = 251;
+    pub(super) const EXPIRETIME_MS: u8 = 252;
+    pub(super) const EXPIRETIME: u8 = 253;
+    pub(super) const SELECTDB: u8 = 254;
+    pub(super) const EOF: u8 = 255;
+    /// Bytes from this value on are opcodes, and lower ones are types. Redis uses 243 and above, and Valkey 9 also uses 242.
+    pub(super) const LEAST: u8 = 242;
+}
+
+/// From this version on a file ends with a checksum.
+const CHECKSUM_SINCE: u32 = 5;
+
+impl RdbReader {
+    /// Consumes input until it or the file ends.
+    pub(super) fn advance(&mut self, input: &mut Input<'_>, watch: &mut dyn Watch) -> Result<(), Stop> {
+        let begin = input.rest();
+        let before = input.taken();
+        let mut result = Ok(true);
+        while matches!(result, Ok(true)) && !matches!(self.stage, Stage::Crc | Stage::End) {
+            result = self.step(input, watch);
+        }
+        // The checksum covers all bytes before it.
+        self.crc.update(&begin[..input.taken() - before]);
+        result?;
+        if let Stage::Crc = self.stage
+            && let Some(stored) = self.lexer.fixed(input).map(u64::from_le_bytes)
+        {
+            let computed = self.crc.finalize();
+            if stored != 0 && stored != computed {
+                return Err(Stop::Error(RdbError::WrongCrc { stored, computed }));
+            }
+            self.summary.checksummed = stored != 0;
+            self.stage = Stage::End;
+        }
+        Ok(())
+    }
+
+    /// Reads one primitive, or the available part of a value. Returns `false` if it needs more input.
+    fn step(&mut self, input: &mut Input<'_>, watch: &mut dyn Watch) -> Result<bool, Stop> {
+        match &mut self.stage {
+            Stage::Magic => {
+                let Some(magic) = self.lexer.fixed::<9>(input) else {
+                    return Ok(false);
+                };
+                self.take_magic(magic)?;
+            }
+            Stage::Opcode => {
+                let Some(byte) = self.lexer.byte(input) else {
+                    return Ok(false);
+                };
+                self.stage = self.begin(byte, watch)?;
+            }
+            Stage::AuxName => {
+                let Some(name) = self.lexer.whole(input)? else {
+                    return Ok(false);
+                };
+                self.aux.clear();
+                // No known name is longer.
+                self.aux.extend_from_slice(&name[..name.len().min(64)]);
+                self.stage = Stage::AuxValue;
+            }
+            Stage::AuxValue => {
+                let Some(value) = self.lexer.whole(input)? else {
+                    return Ok(false);
+                };
+                take_aux(&mut self.summary, &self.aux, value)?;
+                self.stage = Stage::Opcode;
+            }
+            Stage::SelectDb => {
+                let Some(db) = self.lexer.length(input)? else {
+                    return Ok(false);
+                };
+                let db = u32::try_from(db).map_err(|_| Fault::Broken("a database has no number"))?;
+                self.db = Db::new(db);
+                self.stage = Stage::Opcode;
+            }
+            Stage::Skip(left) => {
+                if self.lexer.length(input)?.is_none() {
+                    return Ok(false);
+                }
+                *left -= 1;
+                if *left == 0 {
+                    self.stage = Stage::Opcode;
+                }
+            }
+            Stage::Freq => {
+                if self.lexer.byte(input).is_none() {
+                    return Ok(false);
+                }
+                self.stage = Stage::Opcode;
+            }
+            Stage::ExpireMs => {
+                let Some(at_ms) = self.lexer.millis(input) else {
+                    return Ok(false);
+                };
+                self.expires_at_ms = Some(at_ms);
+                self.stage = Stage::Opcode;
+            }
+            Stage::ExpireSeconds => {
+                let Some(at_s) = self.lexer.fixed(input).map(i32::from_le_bytes) else {
+                    return Ok(false);
+                };
+                self.expires_at_ms = Some(i64::from(at_s) * 1000);
+                self.stage = Stage::Opcode;
+            }
+            Stage::Function(sip) => {
+                let before = input.rest();
+                let ended = self.lexer.string(input, sip)?;
+                watch.raw(&before[..before.len() - input.rest().len()])?;
+                if !ended {
+                    return Ok(false);
+                }
+                watch.function()?;
+                self.summary.functions += 1;
+                self.summary.digest = self.summary.digest.and(sip.finish());
+                self.summary.meaning = self.summary.meaning.and(sip.finish());
+                self.stage = Stage::Opcode;
+            }
+            Stage::ModuleAux(data) => {
+                let Some(found) = data.advance(&mut self.lexer, input)? else {
+                    return Ok(false);
+                };
+                watch.module_aux();
+                let mut sip = Sip::new(tag::MODULE_AUX);
+                sip.digest(found.written);
+                let summary = &mut self.summary;
+                summary.digest = summary.digest.and(sip.finish());
+                summary.unread.digest = summary.unread.digest.and(sip.finish());
+                self.stage = Stage::Opcode;
+            }
+            Stage::KeyMetaCount | Stage::KeyMetaClass(_) | Stage::KeyMeta(..) => {
+                let before = input.rest();
+                let ended = self.key_meta(input);
+                let taken = &before[..before.len() - input.rest().len()];
+                self.key_meta_bytes += taken.len();
+                watch.raw(taken)?;
+                return Ok(ended?);
+            }
+            Stage::KeyName => {
+                let Some(key) = self.lexer.whole(input)? else {
+                    return Ok(false);
+                };
+                self.key.clear();
+                self.key.extend_from_slice(key);
+                let (kind, value) = Value::new(self.type_byte, self.summary.magic, self.summary.version)?;
+                self.stage = Stage::Value(kind, value);
+            }
+            Stage::Value(kind, value) => {
+                let kind = *kind;
+                let before = input.rest();
+                let ended = match value.advance(&mut self.lexer, input) {
+                    Err(Fault::Empty) => {
+                        self.begin_key();
+                        watch.nothing();
+                        self.stage = Stage::Opcode;
+                        return Ok(true);
+                    }
+                    ended => ended?,
+                };
+                watch.raw(&before[..before.len() - input.rest().len()])?;
+                let Some(found) = ended else {
+                    return Ok(false);
+                };
+                self.end_key(kind, found, watch);
+                self.stage = Stage::Opcode;
+            }
+            Stage::Crc | Stage::End => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn take_magic(&mut self, bytes: [u8; 9]) -> Result<(), Stop> {
+        let (magic, digits) = match &bytes {
+            [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (Magic::Redis, &digits[..]),
+            [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (Magic::Valkey, &digits[..]),
+            _ => (Magic::Redis, &[][..]),
+        };
+        let version = digits.iter().try_fold(0, |n, digit| {
+            digit.is_ascii_digit().then(|| n * 10 + u32::from(digit - b'0'))
+        });
+        let Some(version) = version.filter(|_| !digits.is_empty()) else {
+            let found = bytes.escape_ascii().to_string();
+            return Err(Stop::Error(RdbError::NotAnRdb { found }));
+        };
+        if !known(magic, version) {
+            return Err(Stop::Error(RdbError::UnknownVersion { magic, version }));
+        }
+        self.summary.magic = magic;
+        self.summary.version = version;
+        self.stage = Stage::Opcode;
+        Ok(())
+    }
+
+    /// Returns the stage that follows an opcode or a type.
+    fn begin(&mut self, byte: u8, watch: &mut dyn Watch) -> Result<Stage, Fault> {
+        let of_key = matches!(
+            byte,
+            opcode::IDLE | opcode::FREQ | opcode::EXPIRETIME | opcode::EXPIRETIME_MS | opcode::KEY_META
+        );
+        if byte >= opcode::LEAST && !of_key && self.expires_at_ms.is_some() {
+            return Err(Fault::Broken("an expiry belongs to no key"));
+        }
+        if byte >= opcode::LEAST && self.key_meta.is_some() {
+            return Err(Fault::Broken("what modules keep of a key belongs to none"));
+        }
+        Ok(match byte {
+            opcode::KEY_META if self.summary.magic == Magic::Redis && self.summary.version >= 13 => {
+                watch.raw(&[byte])?;
+                self.key_meta_bytes = 1;
+                self.key_meta = Some(Digest::EMPTY);
+                Stage::KeyMetaCount
+            }
+            opcode::SLOT_INFO => Stage::Skip(3),
+            opcode::FUNCTION2 => Stage::Function(Sip::new(tag::FUNCTION)),
+            opcode::MODULE_AUX => Stage::ModuleAux(ModuleData::new()),
+            opcode::IDLE => Stage::Skip(1),
+            opcode::FREQ => Stage::Freq,
+            opcode::AUX => Stage::AuxName,
+            opcode::RESIZEDB => Stage::Skip(2),
+            opcode::EXPIRETIME_MS => Stage::ExpireMs,
+            opcode::EXPIRETIME => Stage::ExpireSeconds,
+            opcode::SELECTDB => Stage::SelectDb,
+            opcode::EOF if self.summary.version < CHECKSUM_SINCE => Stage::End,
+            opcode::EOF => Stage::Crc,
+            opcode if opcode >= opcode::LEAST => return Err(Fault::UnknownOpcode(opcode)),
+            type_byte => {
+                // Refuse an unknown type before its key's name is read.
+                Value::new(type_byte, self.summary.magic, self.summary.version)?;
+                self.type_byte = type_byte;
+                Stage::KeyName
+            }
+        })
+    }
+
+    /// Continues to read a key's module metadata. Returns `false` if it needs more input.
+    fn key_meta(&mut self, input: &mut Input<'_>) -> Result<bool, Fault> {
+        let left = match &mut self.stage {
+            Stage::KeyMetaCount => self.lexer.length(input)?,
+            Stage::KeyMetaClass(left) => {
+                let left = *left;
+                let Some(class) = self.lexer.fixed(input) else {
+                    return Ok(false);
+                };
+                self.stage = Stage::KeyMeta(left, ModuleData::of_key(class));
+                return Ok(true);
+            }
+            Stage::KeyMeta(left, data) => data.advance(&mut self.lexer, input)?.map(|found| {
+                // The order depends on when the modules were loaded, so it must not affect the digest.
+                self.key_meta = self.key_meta.map(|all| all.and(found.written));
+                *left - 1
+            }),
+            _ => None,
+        };
+        let Some(left) = left else {
+            return Ok(false);
+        };
+        self.stage = match left {
+            0 => Stage::Opcode,
+            left => Stage::KeyMetaClass(left),
+        };
+        Ok(true)
+    }
+
+    /// Takes the last key's expiry and module metadata, and resets them for the next key.
+    fn begin_key(&mut self) -> (Option<i64>, Option<Digest>, usize) {
+        let metadata_bytes = std::mem::take(&mut self.key_meta_bytes);
+        (self.expires_at_ms.take(), self.key_meta.take(), metadata_bytes)
+    }
+
+    fn end_key(&mut self, kind: Kind, found: Found, watch: &mut dyn Watch) {
+        let (expires_at_ms, key_meta, metadata_bytes) = self.begin_key();
+        let of = |value: Option<Digest>| {
+            let mut sip = Sip::new(tag::KEY);
+            sip.number(self.db.get().into());
+            sip.str(&self.key);
+            sip.byte(kind.code());
+            sip.digest(value.unwrap_or(Digest::EMPTY));
+            sip.time(expires_at_ms);
+            sip
+        };
+        let mut sip = of(Some(found.written));
+        if let Some(key_meta) = key_meta {
+            sip.digest(key_meta);
+        }
+        let digest = sip.finish();
+        let as_written = found.meaning == Some(found.written) && key_meta.is_none();
+        let meaning = if as_written {
+            digest
+        } else {
+            of(found.meaning).finish()
+        };
+        let is_read = found.meaning.is_some() && key_meta.is_none();
+        let summary = &mut self.summary;
+        summary.keys += 1;
+        summary.expires += u64::from(expires_at_ms.is_some());
+        *summary.keys_by_db.entry(self.db).or_default() += 1;
+        summary.digest = summary.digest.and(digest);
+        summary.meaning = summary.meaning.and(meaning);
+        if !is_read {
+            summary.unread.keys += 1;
+            summary.unread.digest = summary.unread.digest.and(digest);
+            let first = || KeyName::new(self.db, &self.key);
+            summary.unread.first.get_or_insert_with(first);
+        }
+        let seen = KeySeen {
+            db: self.db,
+            key: &self.key,
+            kind,
+            expires_at_ms,
+            digest,
+            meaning,
+            is_read,
+        };
+        watch.key(
+            &seen,
+            self.type_byte,
+            summary.magic,
+            summary.version,
+            metadata_bytes,
+        );
+    }
+}
+
+fn take_aux(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<(), Fault> {
+    let number = || std::str::from_utf8(value).ok()?.parse::<i64>().ok();
+    match name {
+        b"redis-ver" | b"valkey-ver" => {
+            let server = if name == b"redis-ver" { "redis" } else { "valkey" };
+            let version = String::from_utf8_lossy(&value[..value.len().min(64)]);
+            summary.server = Some(format!("{server} {version}"));
+        }
+        b"repl-stream-db" => {
+            let db = number().ok_or(Fault::Broken("repl-stream-db is no number"))?;
+            // -1: the master's stream had selected none yet.
+            summary.stream_db = u32::try_from(db).ok().map(Db::new);
+        }
+        b"repl-id" => {
+            let id = ReplId::parse(value).map_err(|_| Fault::Broken("repl-id is no replid"))?;
+            summary.repl_id = Some(id);
+        }
+        b"repl-offset" => {
+            let offset = number().and_then(|n| u64::try_from(n).ok());
+            summary.repl_offset = Some(Offset::new(
+                offset.ok_or(Fault::Broken("repl-offset is no offset"))?,
+            ));
+        }
+        b"ctime" => summary.created_s = number(),
+        // Servers also skip unknown fields.
+        _ => {}
+    }
+    Ok(())
+}

@@ -10,6 +10,7 @@ Every line ends in `--help`: the program parses what comes before, and never sta
 """
 
 import functools
+import itertools
 import re
 import subprocess
 import tempfile
@@ -24,6 +25,7 @@ SAMPLES = (
     *("0", "1", "5000", "1048576", "8589934592", "64MiB", "500ms", "30s", "5m", "2h", "7d", "never"),
     *(ADDRESS, f"{ADDRESS},127.0.0.1:2", f"redis://{ADDRESS}", "unix:/none"),
     *("2026-01-02T03:04:05Z", "0123456789abcdef" * 2, "proxy=--name"),
+    *("127.0.0.1", "journal:word=192.0.2.1/24", "sentinel:word=192.0.2.1/24"),
 )
 OPTION = re.compile(r" +(?:(-\w), )?(--?[\w-]+)(?: <(.+?)>)?")
 
@@ -54,7 +56,8 @@ class Command:
         return [(*OPTION.match(block).groups(), block) for block in blocks]
 
     def positionals(self):
-        return re.findall(r"^  [<\[](\S+)[>\]]", self.ask().stdout, re.M)
+        """Name and help text of each positional argument."""
+        return re.findall(r"^  [<\[](\S+)[>\]](.*(?:\n+ {7,}.*)*)", self.ask().stdout, re.M)
 
     def required(self):
         return re.search(r"^Usage: .*", self.ask().stdout, re.M)[0].count(" <")
@@ -73,7 +76,7 @@ class Command:
 
 def facts(bin_dir, source_dir):
     for program in (*PROGRAMS, *(name for name in LATER_PROGRAMS if Path(bin_dir, name).exists())):
-        yield from _facts_of(Command(bin_dir, program))
+        yield from facts_of(Command(bin_dir, program))
     for crate in sorted([*Path(source_dir).iterdir(), *Path(source_dir).glob("operator/*")]):
         if crate.name not in ("tests", "benches", "fuzz"):
             yield from (f"reads {crate.relative_to(source_dir)}: {variable}" for variable in _read_directly(crate))
@@ -122,10 +125,11 @@ CHECKS = {"accepts": _check_accepts, "requires": _check_requires, "variable": _c
 KINDS = (*CHECKS, "reads")
 
 
-def _facts_of(command):
+def facts_of(command):
     yield f"requires {command.name}: {command.required()}"
     if positionals := command.positionals():
-        yield f"accepts {command.name}: {' '.join(map(_typical, positionals))}"
+        lines = itertools.product(*(_listed(text) or [_typical(name)] for name, text in positionals))
+        yield f"accepts {command.name}: {' | '.join(map(' '.join, lines))}"
     for short, flag, value_name, text in command.options():
         values = _values(command, flag, value_name, text) if value_name else [""]
         lines = [f"{name} {value}".strip() for name in (flag, short) if name for value in values]
@@ -136,15 +140,20 @@ def _facts_of(command):
     for variable, flag in command.variables().items():
         yield f"variable {command.name}: {variable} {flag}"
     for subcommand in command.subcommands():
-        yield from _facts_of(subcommand)
+        yield from facts_of(subcommand)
+
+
+def _listed(text):
+    """The possible values that a help text lists."""
+    if listed := re.search(r"\[possible values: (.+?)\]", text):
+        return listed[1].split(", ")
+    return re.findall(r"^ +- ([\w-]+)", text.partition("Possible values:")[2], re.M)
 
 
 def _values(command, flag, value_name, text):
     """Values that the flag accepts, and that show its type."""
-    if listed := re.search(r"\[possible values: (.+?)\]", text):
-        return listed[1].split(", ")
-    if "Possible values:" in text:
-        return re.findall(r"^ +- ([\w-]+)", text.partition("Possible values:")[2], re.M)
+    if listed := _listed(text):
+        return listed
     default = re.findall(r"\[default: (\S+)\]", text)
     if not command.refusal(flag, "word"):
         # It takes any text. A later version may refuse nonsense earlier, so only a value that makes sense is recorded.

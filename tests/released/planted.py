@@ -75,6 +75,11 @@ def plant(source, copy, file, before, after):
 
 
 def main(bin_dir, scratch):
+    # `make record-release` can record the agent, which takes IP addresses and a positional with listed values.
+    of_agent = list(flags.facts_of(flags.Command(bin_dir, "redoubt-agent")))
+    assert "accepts redoubt-agent: release-addresses" in of_agent, of_agent
+    expect("a new record of the agent", flags.breaks(of_agent, bin_dir, SOURCE), None)
+
     facts = released()
     for change, before, after, broken in API_CHANGES:
         plant(SOURCE / "proto", scratch / "proto", "redoubt/v1/journal.proto", before, after)

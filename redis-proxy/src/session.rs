@@ -3,18 +3,15 @@
 //! When any of the three changes, the session ends, and its held replies are never released. A cut capture link is not such a change. The
 //! session knows no socket. Clients, the barrier task and capture share it, and ask whether it is over.
 
-use crate::append::lapse::Lapse;
 use crate::client::peers::Peers;
 use crate::client::presence::Presence;
-use crate::client::shared::Total;
 use crate::hold::{CleanReads, Hold, ServerCommands};
 use crate::pause::Pause;
 use crate::pressure::{Mark as Passed, Pressure};
 use crate::upstream::Upstream;
-use crate::upstream::fence::Meaning;
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -27,6 +24,15 @@ pub(crate) struct Mark {
     /// How many times the server had been found free.
     free: u64,
     at: BootTime,
+}
+
+/// The latest times at which another cell could have taken over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lapse {
+    /// The lease was not valid.
+    pub(crate) at: Option<BootTime>,
+    /// In addition, no majority of the nodes had named this epoch.
+    pub(crate) cut_off_at: Option<BootTime>,
 }
 
 /// Why a session is over.
@@ -101,6 +107,22 @@ struct Tally {
     owed: Vec<Total>,
 }
 
+/// A copy of the number of bytes that a worker owes its clients, for monitoring.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Total(Arc<AtomicUsize>);
+
+impl Total {
+    /// Returns the number of bytes.
+    pub(crate) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Publishes the number of bytes.
+    pub(crate) fn set(&self, bytes: usize) {
+        self.0.store(bytes, Ordering::Relaxed);
+    }
+}
+
 impl Session {
     /// Creates a session. Clients stop when more than `uncommitted_max` bytes are written and not committed.
     pub fn new(
@@ -159,15 +181,6 @@ impl Session {
             passed: self.pressure.mark(),
             free: self.hold.times_free(),
             at: now,
-        }
-    }
-
-    /// Records the `meaning` of a barrier that was sent at `asked` and answered by `now`. Call it before using the barrier.
-    pub(crate) fn asked(&self, meaning: &Meaning, asked: Mark, now: BootTime) {
-        match meaning {
-            Meaning::Busy(says) => self.refused_as_busy(says, asked, now),
-            Meaning::Point(_) => self.hold.server_is_free(),
-            Meaning::NotYet | Meaning::Failed(_) | Meaning::Changed(_) => self.hold.server_is_silent(),
         }
     }
 

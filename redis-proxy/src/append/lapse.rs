@@ -12,19 +12,10 @@ use crate::session::Session;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_types::{BootTime, Epoch};
+use redoubt_types::Epoch;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// The latest times at which another cell could have taken over.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lapse {
-    /// The lease was not valid.
-    pub(crate) at: Option<BootTime>,
-    /// In addition, no majority of the nodes had named this epoch.
-    pub(crate) cut_off_at: Option<BootTime>,
-}
 
 /// Watches one session's lease.
 pub(crate) struct LapseWatch {

@@ -8,6 +8,7 @@
 
 use crate::hold::Outbox;
 use redoubt_env::Env;
+use redoubt_security::PacedLog;
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_READ_BYTES_MIN, OUTBOXES_BYTES_MAX};
 use slab::Slab;
@@ -200,8 +201,8 @@ impl Drop for Charge {
 }
 
 /// Logs the eviction of a client.
-pub(super) fn warn_of_eviction(common: &super::Common, peer: &str) {
-    common.log.warn(format!(
+pub(super) fn warn_of_eviction(log: &PacedLog, peer: &str) {
+    log.warn(format!(
         "a client is owed too much: the unread replies of all clients exceed --reply-bytes-max, and {peer} was closed"
     ));
 }

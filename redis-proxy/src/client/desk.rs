@@ -14,11 +14,12 @@
 //! have been accepted. These replies depend on no data, so they wait for no barrier. A successful `PING` means that the script has ended.
 //! The command then waits for the proven connection, on which the proxy first restores the client's state.
 
+use super::arrival::Arrival;
 use super::own::{Moving, prove_within};
 use super::protocol::Protocol;
 use super::replies::Replies;
 use super::requests::Requests;
-use super::{Arrival, Common, asked_to_leave};
+use super::thread_state::{Common, asked_to_leave};
 use crate::hold::Busy;
 use crate::session::Session;
 use crate::upstream::{Control, OWN, Proven, unproven};

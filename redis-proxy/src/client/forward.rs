@@ -12,7 +12,8 @@
 //! names the writer's holder id, and forwards no client unless the other proxy confirms it. A writer of an earlier release confirms only
 //! the name of a named journal. It gets clients only while it renews its lease.
 
-use super::{Arrival, Common, TOO_MANY, turn_away};
+use super::arrival::{Arrival, TOO_MANY, turn_away};
+use super::thread_state::{Common, asked_to_drain};
 use crate::cells::holder;
 use crate::cells::whereabouts::{Elsewhere, Whereabouts};
 use bytes::{Buf, BytesMut};
@@ -146,7 +147,7 @@ pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewher
             common.log.warn(format!("clients can't be passed on to {} at {}: {error}", to.cell, to.address));
         }),
         () = moved(&mut known, to) => Err(io::Error::other("another cell serves by now")),
-        () = super::asked_to_drain(common) => return Passed::On,
+        () = asked_to_drain(common) => return Passed::On,
     };
     let (mut there, early) = match reached {
         Ok(reached) => reached,
@@ -167,7 +168,7 @@ pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewher
         tokio::select! {
             biased;
             () = moved(&mut known, to) => {}
-            () = super::asked_to_drain(common) => {}
+            () = asked_to_drain(common) => {}
         }
         common.env.sleep(LAST_ANSWERS).await;
     };

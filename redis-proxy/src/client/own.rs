@@ -3,6 +3,7 @@
 //! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. When a client
 //! gets the error that there is no connection for it, none of its pending commands has been executed.
 
+use super::arrival::{Arrival, TOO_MANY, turn_away};
 use super::budget::warn_of_eviction;
 use super::connection::{Connection, Ended};
 use super::desk::{self, Desk};
@@ -11,7 +12,7 @@ use super::replies::Replies;
 use super::requests::Requests;
 use super::shared::Names;
 use super::shared::plain::Plain;
-use super::{Arrival, Common, TOO_MANY, asked_to_leave, elsewhere, session_before_drain, turn_away};
+use super::thread_state::{Common, asked_to_leave, elsewhere, session_before_drain};
 use crate::session::Session;
 use crate::upstream::{Control, ProveError, Proven, prove_for_client};
 use bytes::BytesMut;
@@ -214,7 +215,7 @@ async fn serve_proven(
             None
         }
         Err(Ended::Evicted) => {
-            warn_of_eviction(common, &peer);
+            warn_of_eviction(&common.log, &peer);
             None
         }
         Err(_) => None,

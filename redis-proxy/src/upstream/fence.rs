@@ -14,7 +14,7 @@
 
 use super::{Control, OWN, ProveError, busy_is_no_answer, prove};
 use crate::hold::{BatchId, ServerCommands};
-use crate::session::{EndReason, Session};
+use crate::session::{EndReason, Mark, Session};
 use redoubt_env::{Env, planted};
 use redoubt_resp::info::{FenceAnswer, fence_of};
 use redoubt_resp::reply::Value;
@@ -43,6 +43,17 @@ pub(crate) enum Meaning {
     Failed(String),
     /// The server is no longer the session's.
     Changed(String),
+}
+
+impl Meaning {
+    /// Records in `session` the result of a barrier that was sent at `asked` and answered by `now`. Call it before using the barrier.
+    pub(crate) fn record(&self, session: &Session, asked: Mark, now: BootTime) {
+        match self {
+            Meaning::Busy(says) => session.refused_as_busy(says, asked, now),
+            Meaning::Point(_) => session.hold.server_is_free(),
+            Meaning::NotYet | Meaning::Failed(_) | Meaning::Changed(_) => session.hold.server_is_silent(),
+        }
+    }
 }
 
 /// Limits how long a server may give invalid replies to barriers.
@@ -137,7 +148,7 @@ impl Fencer<'_> {
             }
             let asked = self.session.mark(self.env.now());
             let meaning = self.ask().await;
-            self.session.asked(&meaning, asked, self.env.now());
+            meaning.record(self.session, asked, self.env.now());
             if meaning == Meaning::NotYet {
                 // Count from the first failure and not from its request, because the proxy itself may have been paused.
                 self.bear_silence(*silent_since.get_or_insert(self.env.now()))?;

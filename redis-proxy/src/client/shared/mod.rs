@@ -20,5 +20,4 @@ mod ready;
 mod worker;
 
 pub(super) use names::Names;
-pub(crate) use worker::Total;
-pub(super) use worker::Worker;
+pub(super) use worker::keep_worker;

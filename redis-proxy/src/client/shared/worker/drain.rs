@@ -5,13 +5,12 @@
 
 use super::super::flights::Slot;
 use super::super::guest::Then;
-use super::Worker;
-use super::fly::read_into;
+use super::clients::{ClientTable, read_into};
 use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-impl Worker {
+impl ClientTable {
     /// Begins to drain: reads what the clients have sent so far. Later input is not read.
     pub(super) fn begin_drain(&mut self) {
         self.draining = true;
@@ -42,7 +41,7 @@ impl Worker {
             let guest = guests.get(slot.key).filter(|g| g.slot == **slot);
             guest.is_some_and(|guest| matches!(guest.then, Then::Stays) && guest.is_idle())
         };
-        let idle: Vec<Slot> = self.deferred.iter().filter(is_idle).copied().collect();
+        let idle: Vec<Slot> = self.queue.slots().iter().filter(is_idle).copied().collect();
         for slot in &idle {
             self.guests[slot.key].then = Then::Ends;
             self.let_go(*slot);

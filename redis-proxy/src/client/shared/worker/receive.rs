@@ -1,20 +1,23 @@
-//! Opens and reads the worker's connection to the server.
+//! Opens, reads and writes the worker's connection to the server.
 //!
 //! When the connection is lost, every client that waits for a reply on it is dropped.
 
-use super::super::flights::{Arrived, OutOfStep, Slot};
+use super::super::flights::{Arrived, Flights, OutOfStep};
 use super::super::link::Link;
-use super::Worker;
-use crate::hold::BatchId;
-use crate::session::{EndReason, Mark};
-use crate::upstream::fence::{Meaning, meaning_of};
-use redoubt_env::planted;
+use super::clients::ClientTable;
+use crate::client::protocol::Protocol;
+use crate::client::thread_state::Common;
+use crate::hold::{BatchId, Horizon};
+use crate::session::{EndReason, Mark, Session};
+use crate::upstream::fence::{Meaning, Patience, meaning_of};
+use bytes::{Buf, BytesMut};
+use redoubt_env::{Env, planted};
 use redoubt_resp::reply::Value;
 use redoubt_types::BootTime;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The reply to a barrier.
 struct Fence {
@@ -24,11 +27,37 @@ struct Fence {
     asked: Mark,
 }
 
-impl Worker {
+/// A worker's connection to the server, with the pipeline batches that were sent on it.
+pub(super) struct SharedConnection {
+    env: Env,
+    session: Arc<Session>,
+    /// The RESP version of this worker's clients.
+    pub(super) protocol: Protocol,
+    pub(super) link: Link,
+    pub(super) flights: Flights,
+    /// The bytes that the server has not taken yet.
+    pub(super) outbound: BytesMut,
+    patience: Patience,
+}
+
+impl SharedConnection {
+    /// Creates the connection's state. [`SharedConnection::make_link`] opens the connection.
+    pub(super) fn new(common: &Common, session: Arc<Session>, protocol: Protocol, horizon: Horizon) -> Self {
+        SharedConnection {
+            env: common.env.clone(),
+            session,
+            protocol,
+            link: Link::Unasked,
+            flights: Flights::new(horizon),
+            outbound: BytesMut::new(),
+            patience: Patience::new(common.options.fence_failing_max),
+        }
+    }
+
     /// Opens the connection, or reads it and processes the server's replies.
-    pub(super) fn read_link(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn read_link(&mut self, cx: &mut Context<'_>, clients: &mut ClientTable) -> bool {
         if let Poll::Ready((plain, keyed)) = self.link.poll_made(cx) {
-            self.plain = plain;
+            clients.plain = plain;
             self.session.clean.set_keyed(keyed);
             if self.flights.wants_fence() {
                 self.send_fence();
@@ -38,19 +67,19 @@ impl Worker {
         let Some(conn) = self.link.conn() else {
             return false;
         };
-        let mut buffer = ReadBuf::new(&mut self.scratch);
+        let mut buffer = ReadBuf::new(&mut clients.scratch);
         match Pin::new(conn).poll_read(cx, &mut buffer) {
             Poll::Pending => return false,
             Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {}
             Poll::Ready(_) => {
-                self.lose_link("it was closed");
+                self.lose_link("it was closed", clients);
                 return true;
             }
         }
         // Read the clock after receiving: H14 counts from this time.
-        let now = self.common.env.now();
+        let now = self.env.now();
         let (mut fences, mut may_go_on) = (Vec::new(), Vec::new());
-        let guests = &mut self.guests;
+        let guests = &mut clients.guests;
         let taken = self
             .flights
             .received(buffer.filled(), now, |arrived| match arrived {
@@ -58,8 +87,8 @@ impl Worker {
                     let slot = piece.slot();
                     if let Some(guest) = guests.get_mut(slot.key).filter(|g| g.slot == slot) {
                         guest.receive(piece);
-                        guest.update_charge(&self.common.env);
-                        self.owed += piece.bytes.len();
+                        guest.update_charge(&self.env);
+                        clients.owed += piece.bytes.len();
                         if guest.is_full && guest.has_room() {
                             guest.is_full = false;
                             may_go_on.push(slot);
@@ -73,26 +102,28 @@ impl Worker {
                 }),
             });
         for slot in may_go_on {
-            self.defer(slot);
+            clients.defer(slot);
         }
         if let Err(error) = taken {
-            return self.fall_out_of_step(&error, now);
+            return self.fall_out_of_step(&error, now, clients);
         }
-        fences.into_iter().all(|fence| self.take_fence(&fence, now))
+        fences
+            .into_iter()
+            .all(|fence| self.take_fence(&fence, now, clients))
     }
 
     /// Processes the reply to a barrier. Returns false if that has ended the session.
-    fn take_fence(&mut self, fence: &Fence, now: BootTime) -> bool {
+    fn take_fence(&mut self, fence: &Fence, now: BootTime, clients: &mut ClientTable) -> bool {
         let meaning = match planted::held("pause_before_fence") {
             // Act as if the server were unreachable, so that the barrier is repeated.
             true => Meaning::NotYet,
             false => meaning_of(&self.session, &fence.answer),
         };
-        self.session.asked(&meaning, fence.asked, now);
+        meaning.record(&self.session, fence.asked, now);
         if let Meaning::Busy(_) = meaning {
             // Replies that depend on no data may leave.
             for slot in self.flights.slots_until(fence.flight) {
-                self.serve(slot);
+                clients.serve(slot, &self.flights);
             }
         }
         let fenced = match self.patience.point(meaning, now) {
@@ -110,12 +141,12 @@ impl Worker {
     }
 
     /// Handles replies that no longer match their commands. All replies since the last barrier are discarded.
-    fn fall_out_of_step(&mut self, error: &OutOfStep, now: BootTime) -> bool {
+    fn fall_out_of_step(&mut self, error: &OutOfStep, now: BootTime, clients: &mut ClientTable) -> bool {
         tracing::warn!(%error, "the connection that clients share is out of step");
         for slot in self.flights.distrust() {
-            self.drop_guest(slot);
+            clients.drop_guest(slot);
         }
-        self.lose_link("it is out of step");
+        self.lose_link("it is out of step", clients);
         // Don't wait for ever for a server that never answers a barrier properly.
         match self.patience.point(Meaning::Failed(error.to_string()), now) {
             Ok(_) => true,
@@ -126,28 +157,49 @@ impl Worker {
         }
     }
 
-    /// Drops a client at once, if it is still there.
-    pub(super) fn drop_guest(&mut self, slot: Slot) {
-        if self.guests.get(slot.key).is_some_and(|g| g.slot == slot) {
-            self.remove_guest(slot.key);
-        }
-    }
-
     /// Drops the clients whose commands have an unknown outcome, and starts opening another connection.
-    fn lose_link(&mut self, why: &str) {
+    fn lose_link(&mut self, why: &str, clients: &mut ClientTable) {
         tracing::info!(why, "the connection that clients share is lost");
         self.flights.cut();
         self.outbound.clear();
-        self.drop_guests(|guest| guest.unanswered > 0);
+        clients.drop_guests(|guest| guest.unanswered > 0);
         // An administrator ends this connection after giving `default` a password. Older connections would still need none.
-        self.spares.clear();
-        self.sparing = None;
+        clients.departures.spares.clear();
         self.make_link();
     }
 
     /// Starts opening a connection.
     pub(super) fn make_link(&mut self) {
-        let (session, env) = (Arc::clone(&self.session), self.common.env.clone());
+        let (session, env) = (Arc::clone(&self.session), self.env.clone());
         self.link = Link::make(session, self.protocol, env);
+    }
+
+    /// Ends a batch, or repeats the barrier of a completed one.
+    pub(super) fn send_fence(&mut self) {
+        let asked = self.session.mark(self.env.now());
+        self.flights.seal(asked, &mut self.outbound);
+    }
+
+    pub(super) fn write_link(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut progress = false;
+        while !self.outbound.is_empty() {
+            let Some(conn) = self.link.conn() else {
+                break;
+            };
+            match Pin::new(conn).poll_write(cx, &self.outbound) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    self.outbound.advance(n);
+                    progress = true;
+                }
+                Poll::Ready(_) => {
+                    // The server's replies from before it closed must still be read.
+                    self.outbound.clear();
+                    self.link.stop_writing();
+                    return true;
+                }
+                Poll::Pending => break,
+            }
+        }
+        progress
     }
 }

@@ -3,8 +3,9 @@
 //! No connection can be proven while a script keeps the server busy (H11), but clients must still be able to kill that script. So the last
 //! spare is reserved for that.
 
-use super::Worker;
+use crate::session::Session;
 use crate::upstream::{Proven, prove_for_client};
+use redoubt_env::{Env, Task};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::{SPARES_MAX, UPSTREAM_RETRY_PAUSE};
 use std::future::Future;
@@ -12,7 +13,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-impl Worker {
+/// The spare connections of one worker.
+#[derive(Default)]
+pub(super) struct Spares {
+    spares: Vec<Proven>,
+    /// The task that opens the next spare.
+    sparing: Option<Task<Option<Proven>>>,
+}
+
+impl Spares {
+    /// Closes all spares, including the one that is being opened.
+    pub(super) fn clear(&mut self) {
+        self.spares.clear();
+        self.sparing = None;
+    }
+
     /// Takes a spare for a client whose next command is `first`, if one is available to it.
     pub(super) fn take_spare(&mut self, first: Option<&RequestHead>) -> Option<Proven> {
         // The server may have closed some spares since the last check.
@@ -26,23 +41,25 @@ impl Worker {
     }
 
     /// Keeps a few proven connections.
-    pub(super) fn keep_spares(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn keep_spares(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &Arc<Session>,
+        env: &Env,
+        has_had_clients: bool,
+    ) {
         self.watch_spares(cx);
-        let has_had_clients = self.next_id > 0;
-        if !has_had_clients {
+        if !has_had_clients || self.spares.len() >= SPARES_MAX {
             return;
         }
-        if self.spares.len() >= SPARES_MAX {
-            return;
-        }
-        let (session, env) = (Arc::clone(&self.session), self.common.env.clone());
         let sparing = self.sparing.get_or_insert_with(|| {
-            self.common.env.spawn(async move {
-                match prove_for_client(&session, &env).await {
+            let (session, task_env) = (Arc::clone(session), env.clone());
+            env.spawn(async move {
+                match prove_for_client(&session, &task_env).await {
                     Ok(proven) => Some(proven),
                     Err(error) => {
                         tracing::debug!(%error, "no spare connection");
-                        env.sleep(UPSTREAM_RETRY_PAUSE).await;
+                        task_env.sleep(UPSTREAM_RETRY_PAUSE).await;
                         None
                     }
                 }

@@ -1,0 +1,103 @@
+//! Lets the tasks that read clients follow the pause, and asks the server which commands a write pause covers.
+
+use super::{Kind, Paused, Writes};
+use crate::session::Session;
+use crate::upstream::{OWN, ProveError, busy_is_no_answer, prove};
+use crate::watched::Watched;
+use redoubt_env::{Env, Timer};
+use redoubt_types::BootTime;
+use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+
+/// Waits until every thread sees the new pause state, and then for a new barrier.
+pub(crate) async fn spread(session: Arc<Session>, env: Env) {
+    env.sleep_on_all_threads(Duration::ZERO).await;
+    let mut waiter = session.hold.waiter();
+    let ticket = waiter.ticket();
+    waiter.released(ticket).await;
+}
+
+/// Starts the task that asks the server which commands may write, unless it was started before.
+fn learn(session: &Arc<Session>, env: &Env) {
+    session.pause.learning.get_or_init(|| {
+        let (session, env) = (Arc::clone(session), env.clone());
+        env.clone().spawn(async move {
+            while session.ended().is_none() {
+                match ask(&session, &env).await {
+                    Ok(writes) => {
+                        let _first = session.pause.writes.set(Arc::new(writes));
+                        // Wake the waiting clients, so that they check again.
+                        session.pause.paused.send_modify(|_| {});
+                        return;
+                    }
+                    Err(error) => tracing::debug!(%error, "the server was not asked which commands write"),
+                }
+                env.sleep(UPSTREAM_RETRY_PAUSE).await;
+            }
+        })
+    });
+}
+
+async fn ask(session: &Session, env: &Env) -> Result<Writes, ProveError> {
+    let mut control = prove(session, env).await?.control;
+    let questions: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
+    let answers = control.call_all(questions, PROVE_DEADLINE).await?;
+    busy_is_no_answer(&answers)?;
+    Ok(answers.get(1).map(Writes::of).unwrap_or_default())
+}
+
+/// One task's view of the pause.
+pub struct Watcher {
+    env: Env,
+    session: Arc<Session>,
+    paused: Watched<Option<Paused>>,
+    /// The timer for the end of the pause.
+    end: Option<(BootTime, Timer)>,
+}
+
+impl Watcher {
+    /// Creates a view of this session's pause.
+    pub fn new(session: Arc<Session>, env: Env) -> Self {
+        let paused = Watched::new(session.pause.paused.subscribe());
+        Watcher {
+            env,
+            session,
+            paused,
+            end: None,
+        }
+    }
+
+    /// Returns the current pause, and wakes the task when that changes. Until the writing commands are known, a write pause covers all
+    /// commands.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Kind> {
+        let Some(Paused { until, kind }) = self.paused.follow(cx) else {
+            self.end = None;
+            return None;
+        };
+        if self.end.as_ref().is_none_or(|(at, _)| *at != until) {
+            self.end = Some((until, self.env.timer_until(until)));
+        }
+        // Check this first, because an expired timer must not be polled again.
+        if self.env.now() >= until {
+            return None;
+        }
+        if let Some((_, timer)) = &mut self.end
+            && timer.as_mut().poll(cx).is_ready()
+        {
+            self.end = None;
+            return None;
+        }
+        if kind == Kind::Write && self.session.pause.writes().is_none() {
+            learn(&self.session, &self.env);
+            return Some(Kind::All);
+        }
+        Some(kind)
+    }
+
+    /// Returns the commands that may write, if they are paused.
+    pub fn held_writes(&self, paused: Option<Kind>) -> Option<Arc<Writes>> {
+        paused.and(self.session.pause.writes().cloned())
+    }
+}

@@ -17,30 +17,27 @@
 //! A member that finds no leader uses the same call to ask the others for all addresses. If all members moved at once, none can find
 //! another, so `--peers` must supply a first address.
 
-mod book;
+pub(super) mod book;
 
-pub(super) use book::Addresses;
-
-use super::config::ProposeError;
-use super::network::{envelope, said};
-use super::node::{Node, Raft};
+use super::config::NodeConfig;
+use super::consensus::{Consensus, Raft};
+use super::envelope::{envelope, said};
 use super::peers::Peers;
-use super::types::{Peer, StoredMembership, TypeConfig};
+use super::proposal::Proposer;
+use super::types::StoredMembership;
+use book::LOST_AFTER;
 use futures_util::future::join_all;
+use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{ChangeMembers, Precondition};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, ClusterId, NodeId};
 use std::collections::BTreeSet;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
-/// How often a node checks whether the membership has its current address.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long a node hears no leader before it asks the others for their addresses. An election takes less.
-const LOST_AFTER: Duration = Duration::from_secs(5);
 /// How often a leader asks the others whether another process has its identity.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// The minimum time between two different log messages about unreachable members.
@@ -190,7 +187,7 @@ impl Caller {
 }
 
 /// The state that a node keeps between its periodic address checks.
-struct Looks {
+pub(super) struct Looks {
     /// When the checks began.
     since: BootTime,
     /// When the node, as leader, last asked whether another process has its identity.
@@ -202,6 +199,15 @@ struct Looks {
 }
 
 impl Looks {
+    pub(super) fn new(since: BootTime) -> Self {
+        Looks {
+            since,
+            asked: None,
+            cut: 0,
+            told: None,
+        }
+    }
+
     /// Logs `text` unless it repeats the last message. The rate is limited, since timeouts and refused connections may alternate.
     fn tell(&mut self, text: String, now: BootTime) {
         let is_news = |(told, at): &(String, BootTime)| *told != text && now.since(*at) >= TELL_EVERY;
@@ -212,48 +218,33 @@ impl Looks {
     }
 }
 
-impl Node {
+/// Announces this node's address, verifies the addresses of the others, and writes changes into the membership.
+pub(super) struct AddressKeeper {
+    pub(super) env: Env,
+    pub(super) config: Arc<NodeConfig>,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) peers: Peers,
+    /// The reason why this process must stop acting as the node.
+    pub(super) ends: watch::Sender<Option<String>>,
+}
+
+impl AddressKeeper {
     /// Returns this node's identity for calls, or `None` before bootstrap.
-    pub(super) fn caller(&self) -> Option<Caller> {
-        let identity = self.identity();
+    fn caller(&self) -> Option<Caller> {
+        let identity = self.consensus.identity();
         Some(Caller {
-            env: self.env().clone(),
+            env: self.env.clone(),
             cluster: identity.cluster.as_ref()?.cluster,
             me: identity.node,
             name: identity.name.clone(),
-            address: self.config().address.clone(),
-            life: self.life,
+            address: self.config.address.clone(),
+            life: self.consensus.life,
         })
     }
 
-    /// Returns a member's current address.
-    pub(super) fn address_of(&self, id: u64, peer: &Peer) -> String {
-        self.addresses.book().of(id, &peer.address)
-    }
-
-    /// Keeps the members' addresses up to date for as long as the node lives.
-    pub(super) async fn keep_acquainted(node: Weak<Node>) {
-        let mut looks = None;
-        while let Some(node) = node.upgrade() {
-            let looks = looks.get_or_insert_with(|| Looks {
-                since: node.env().now(),
-                asked: None,
-                cut: 0,
-                told: None,
-            });
-            node.look_around(looks).await;
-            // Check often at first: a node with a copied directory must find out before it can stand for election.
-            let pause = if node.raft().is_ok() {
-                LOOK_EVERY
-            } else {
-                LOOK_EVERY / 10
-            };
-            node.rest(pause).await;
-        }
-    }
-
-    async fn look_around(&self, looks: &mut Looks) {
-        let (Ok(raft), Some(caller)) = (self.raft(), self.caller()) else {
+    pub(super) async fn look_around(&self, looks: &mut Looks) {
+        let (Ok(raft), Some(caller)) = (self.consensus.raft(), self.caller()) else {
             return;
         };
         let me = caller.me.get();
@@ -269,10 +260,10 @@ impl Node {
             )
         };
         let membership = stored.membership();
-        let now = self.env().now();
+        let now = self.env.now();
         // openraft names the last leader that it voted for, even if that leader no longer reaches this node.
         let heard = {
-            let mut book = self.addresses.book();
+            let mut book = self.consensus.book();
             book.follow(membership);
             book.led.map_or(looks.since, |(at, _)| at)
         };
@@ -281,7 +272,7 @@ impl Node {
         let moved = listed.is_some_and(|peer| peer.address != caller.address);
         if leader == Some(me) {
             if moved {
-                self.addresses.book().meet(me, &caller.address);
+                self.consensus.book().meet(me, &caller.address);
             }
             let is_due = looks.asked.is_none_or(|at| now.since(at) >= ASK_EVERY);
             let ask = async {
@@ -324,12 +315,13 @@ impl Node {
             tracing::info!("finishes a change of members that was cut short");
             let voters = configs.last().cloned().unwrap_or_default();
             return self
+                .proposer
                 .write_members(raft, stored, voters, false)
                 .await
                 .map_err(|e| e.to_string());
         }
         looks.cut = 0;
-        let mut moved = self.addresses.book().moved();
+        let mut moved = self.consensus.book().moved();
         if !committed || moved.is_empty() {
             return Ok(());
         }
@@ -341,7 +333,7 @@ impl Node {
             let is_there = match *id == me {
                 true => self.is_found(caller).await,
                 false => {
-                    let met = caller.call(self.peers(), Some(*id), &peer.address, false).await;
+                    let met = caller.call(&self.peers, Some(*id), &peer.address, false).await;
                     met.is_ok()
                 }
             };
@@ -357,6 +349,7 @@ impl Node {
             .map(|p| format!("{} is at {}", p.name, p.address))
             .collect();
         let written = self
+            .proposer
             .write_members(raft, stored, ChangeMembers::SetNodes(moved), true)
             .await;
         written.map_err(|e| e.to_string())?;
@@ -367,10 +360,14 @@ impl Node {
     /// Whether another member can reach this node at its announced address. A leader can't check that alone. If only it could reach the
     /// address, the cluster would lose this node at the next leader change.
     async fn is_found(&self, caller: &Caller) -> bool {
-        let others = self.members().into_iter().filter(|(id, _)| *id != caller.me);
+        let others = self
+            .consensus
+            .members()
+            .into_iter()
+            .filter(|(id, _)| *id != caller.me);
         let called = others.map(|(id, peer)| async move {
-            let address = self.address_of(id.get(), &peer);
-            let met = caller.call(self.peers(), Some(id.get()), &address, true).await;
+            let address = self.consensus.address_of(id.get(), &peer);
+            let met = caller.call(&self.peers, Some(id.get()), &address, true).await;
             if let Ok(met) = &met {
                 self.end_if_twin(met);
             }
@@ -383,39 +380,22 @@ impl Node {
     /// Ends this process if another running process has its identity.
     fn end_if_twin(&self, met: &Met) {
         if let Some(refused) = met.refused.as_ref().filter(|_| met.twin) {
-            self.must_end(refused.clone());
+            self.ends.send_replace(Some(refused.clone()));
         }
-    }
-
-    /// Changes the membership if it still equals `seen`. With `retain`, removed voters stay as learners.
-    pub(super) async fn write_members(
-        &self,
-        raft: &Raft,
-        seen: &StoredMembership,
-        change: impl Into<ChangeMembers<u64, Peer>>,
-        retain: bool,
-    ) -> Result<(), ProposeError> {
-        self.wake().await;
-        self.leading()?;
-        let if_seen: [Precondition<TypeConfig>; 1] = [Precondition::LastMembershipLogId {
-            last_membership_log_id: *seen.log_id(),
-        }];
-        let changed = raft.change_membership_if(change, retain, if_seen);
-        let changed = self.env().timeout(RPC_DEADLINE, changed).await;
-        let changed = changed.map_err(|e| ProposeError::NotReady(e.to_string()))?;
-        changed
-            .map(drop)
-            .map_err(|e| ProposeError::NotReady(e.to_string()))
     }
 
     /// Announces this node's address to all other members and to `--peers`, and learns their addresses.
     async fn call_all(&self, caller: &Caller, moved: bool, looks: &mut Looks) {
-        let members = self.members().into_iter().filter(|(id, _)| *id != caller.me);
+        let members = self
+            .consensus
+            .members()
+            .into_iter()
+            .filter(|(id, _)| *id != caller.me);
         let members = members.map(|(id, peer)| (Some(id.get()), peer.name, peer.address));
-        let named = self.config().peers.iter().filter(|at| **at != caller.address);
+        let named = self.config.peers.iter().filter(|at| **at != caller.address);
         let named = named.map(|at| (None, at.clone(), at.clone()));
         let called = members.chain(named).map(|(id, name, address)| async move {
-            let met = caller.call(self.peers(), id, &address, true).await;
+            let met = caller.call(&self.peers, id, &address, true).await;
             if let Ok(met) = &met {
                 // Exit at once: the other responses may take long, and an election is near.
                 self.end_if_twin(met);
@@ -430,7 +410,7 @@ impl Node {
             match met {
                 Ok(met) => {
                     {
-                        let mut book = self.addresses.book();
+                        let mut book = self.consensus.book();
                         book.meet(met.from.node_id, &address);
                         let me = caller.me.get();
                         let lost = |id: u64| id != me && !found.contains(&id);
@@ -457,15 +437,17 @@ impl Node {
             looks.told = None;
         } else {
             let text = format!("the cluster {what} {}: {}", caller.address, why.join("; "));
-            looks.tell(text, self.env().now());
+            looks.tell(text, self.env.now());
         }
     }
 
     /// Whether member `id` is the leader and has reached this node recently, from a process other than `life`.
     fn is_led_by(&self, id: u64, life: u64) -> bool {
-        let Ok(raft) = self.raft() else { return false };
+        let Ok(raft) = self.consensus.raft() else {
+            return false;
+        };
         let leader = raft.metrics().borrow_watched().current_leader;
-        let (book, now) = (self.addresses.book(), self.env().now());
+        let (book, now) = (self.consensus.book(), self.env.now());
         leader == Some(id) && book.is_led_since(now) && book.led.is_some_and(|(_, led)| led != life)
     }
 
@@ -491,7 +473,7 @@ impl Node {
         if envelope.to_node != 0 && envelope.to_node != caller.me.get() {
             return Err(format!("{} ({}) answers here", caller.name, caller.me));
         }
-        let members = self.members();
+        let members = self.consensus.members();
         let known = members.iter().find(|(id, _)| id.get() == envelope.from_node);
         let wire = members.iter().map(|(id, peer)| v1::Member {
             node_id: id.get(),
@@ -503,7 +485,7 @@ impl Node {
         let says = request.caller.filter(|who| who.node_id == envelope.from_node);
         if let (Some(who), Some((id, peer))) = (says, known) {
             match caller
-                .verify(self.peers(), &who, request.life, &peer.address)
+                .verify(&self.peers, &who, request.life, &peer.address)
                 .await
             {
                 // The leader may only be paused, and the caller may be a copy of it. A node that really moved will call again.
@@ -511,7 +493,7 @@ impl Node {
                     let (name, at) = (&peer.name, &peer.address);
                     answer.refused = Some(format!("{name} led from {at} a moment ago"));
                 }
-                Ok(_) => self.addresses.book().meet(id.get(), &who.address),
+                Ok(_) => self.consensus.book().meet(id.get(), &who.address),
                 Err(NotThere { why, twin }) => {
                     tracing::warn!("{} is not taken to be at {}: {why}", who.name, who.address);
                     answer.refused = Some(why);

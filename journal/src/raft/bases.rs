@@ -1,20 +1,23 @@
 //! Checks a base against this node's log, and commits it as the journal's base.
 
-use super::config::ProposeError;
-use super::network::{envelope, said};
-use super::node::Node;
+use super::calls::Transport;
+use super::config::{NodeConfig, ProposeError};
+use super::consensus::Consensus;
+use super::machine::Machine;
+use super::outlook::DiskSpace;
+use super::pages::Pages;
+use super::proposal::Proposer;
 use super::types::carried;
 use crate::append::{Adopt, Command, NewBase, Seek, Verdict};
-use crate::base::Offer;
-use crate::segment::ReadError;
+use crate::base::{BaseStore, Offer, Turns};
+use crate::segment::{ReadError, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use redoubt_env::planted;
-use redoubt_proto::v1;
+use redoubt_env::{Env, planted};
 use redoubt_resp::stream::StreamScanner;
-use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{Base, Chain, Db, NodeId, Offset};
+use redoubt_types::{Base, Chain, Db, Offset};
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The reason why this node can't vouch for a base.
 #[derive(Debug, thiserror::Error)]
@@ -80,30 +83,22 @@ pub struct Standpoint {
     pub db: Db,
 }
 
-impl Node {
-    /// The bases that this node holds.
-    pub fn bases(&self) -> &crate::base::BaseStore {
-        &self.bases
-    }
+/// Checks bases against this node's log.
+pub(super) struct BaseChecker {
+    pub(super) machine: Machine,
+    pub(super) storage: Storage,
+    pub(super) pages: Arc<Pages>,
+    pub(super) bases: BaseStore,
+}
 
-    /// Where this node's log begins, and the chain there.
-    pub fn begins_at(&self) -> (Offset, Chain) {
-        // Read this first. Only an empty journal is adopted, so any trimming point lies after the journal's first offset.
-        let began = self.state().admission.begins();
-        let trimmed = self.machine.beginning();
-        trimmed
-            .map(|b| (b.standing.tail, b.standing.tail_chain))
-            .filter(|trimmed| trimmed.0 > began.0)
-            .unwrap_or(began)
-    }
-
+impl BaseChecker {
     /// Returns the stream's state at `at`, according to this node's log.
     ///
     /// # Errors
     /// When the log does not cover `at` or can't be read, or `at` lies inside a transaction.
-    pub async fn standpoint(&self, at: Offset) -> Result<Standpoint, BaseDoubt> {
+    pub(super) async fn standpoint(&self, at: Offset) -> Result<Standpoint, BaseDoubt> {
         let (position, beginning) = {
-            let state = self.state();
+            let state = self.machine.state();
             (state.admission.position(), state.beginning())
         };
         if at > position.tail {
@@ -119,10 +114,11 @@ impl Node {
         if at < beginning {
             return Err(BaseDoubt::Trimmed { beginning });
         }
-        let found = self.index(Seek::Offset(at), 1).await?;
+        let found = self.pages.read(&self.machine, Seek::Offset(at), 1).await?;
         let index = *found.first().ok_or(BaseDoubt::NotThere { tail: position.tail })?;
         let records = self
-            .records(index.log_index, index.log_index + 1, u64::MAX)
+            .storage
+            .read(index.log_index, index.log_index + 1, u64::MAX)
             .await?;
         let lies = |what: &str| BaseDoubt::Lies(format!("at {at} {what}"));
         let record = records.into_iter().next();
@@ -165,8 +161,8 @@ impl Node {
     ///
     /// # Errors
     /// When the base is not held, or the log doesn't confirm it.
-    pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseDoubt> {
-        if !self.bases().holds(base) {
+    pub(super) async fn vouch_for(&self, base: &Base) -> Result<(), BaseDoubt> {
+        if !self.bases.holds(base) {
             return Err(BaseDoubt::NotHeld);
         }
         if planted::on("h19_any_base") {
@@ -187,17 +183,17 @@ impl Node {
         Ok(())
     }
 
-    /// Like [`Node::vouch_for`], for the base of an adoption. No log covers the history before such a base.
+    /// Like [`BaseChecker::vouch_for`], for the base of an adoption. No log covers the history before such a base.
     ///
     /// # Errors
     /// When this node does not hold the base.
-    pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseDoubt> {
-        self.bases().holds(base).then_some(()).ok_or(BaseDoubt::NotHeld)
+    pub(super) fn vouch_for_first(&self, base: &Base) -> Result<(), BaseDoubt> {
+        self.bases.holds(base).then_some(()).ok_or(BaseDoubt::NotHeld)
     }
 
     /// Returns the held bases that this node's log confirms, oldest first, up to the journal's current base. The node may also hold a base
     /// that never became current, because it lost a race or was refused as wrong. Only the log can show which bases are valid.
-    pub async fn bases_vouched_for(&self) -> Vec<Base> {
+    pub(super) async fn bases_vouched_for(&self) -> Vec<Base> {
         let judged = self.judge_bases().await.into_iter();
         judged
             .filter_map(|(base, judged)| judged.is_ok().then_some(base))
@@ -206,8 +202,8 @@ impl Node {
 
     /// Returns the held bases that are not newer than the journal's, oldest first, each with the result of its check against the log.
     pub(super) async fn judge_bases(&self) -> Vec<(Base, Result<(), BaseDoubt>)> {
-        let last = self.state().admission.base().map(|base| base.at());
-        let held = self.bases().held().borrow().clone();
+        let last = self.machine.state().admission.base().map(|base| base.at());
+        let held = self.bases.held().borrow().clone();
         let mut judged = Vec::new();
         for base in held {
             if Some(base.at()) <= last {
@@ -217,6 +213,26 @@ impl Node {
         }
         judged
     }
+}
+
+/// The leader's part in compaction: it chooses the replay that makes the next base, and commits that base.
+pub(super) struct Compaction {
+    pub(super) env: Env,
+    pub(super) config: Arc<NodeConfig>,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) transport: Transport,
+    pub(super) checker: Arc<BaseChecker>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) space: Arc<DiskSpace>,
+    pub(super) storage: Storage,
+    pub(super) turns: Mutex<Turns>,
+}
+
+impl Compaction {
+    /// The leader's schedule of compactions.
+    pub(super) fn turns(&self) -> MutexGuard<'_, Turns> {
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 
     /// Makes a base the journal's base, if a majority of the voters vouch for it.
     ///
@@ -224,31 +240,36 @@ impl Node {
     /// node must be able to fetch the base. The test `h19_…` fails without this check.
     ///
     /// # Errors
-    /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` is as for [`Node::propose_if`].
-    pub async fn commit_base(&self, command: BaseCommand) -> Result<Result<Verdict, String>, ProposeError> {
+    /// `Ok(Err(_))` says why the base is not vouched for. `Err(_)` is as for [`Proposer::propose_if`].
+    pub(super) async fn commit_base(
+        &self,
+        command: BaseCommand,
+    ) -> Result<Result<Verdict, String>, ProposeError> {
         let base = command.base().clone();
         let adopts = matches!(command, BaseCommand::Adopt(_));
-        let raft = self.raft()?;
+        let raft = self.consensus.raft()?;
         let voters = || -> Vec<BTreeSet<u64>> {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().get_joint_config().clone()
         };
-        let (configs, peers) = (voters(), self.members());
-        let me = self.identity().node;
+        let (configs, peers) = (voters(), self.consensus.members());
+        let me = self.consensus.identity().node;
         let asked = peers.iter().filter(|(id, _)| *id != me).map(|(id, peer)| {
             let base = &base;
             async move {
                 (
                     id.get(),
-                    self.ask_for_base(*id, &peer.address, base, adopts).await,
+                    self.transport
+                        .ask_for_base(*id, &peer.address, base, adopts)
+                        .await,
                 )
             }
         });
         let mut answers: Vec<(u64, Result<(), String>)> = join_all(asked).await;
         let mine = match adopts {
-            true => self.vouch_for_first(&base),
-            false => self.vouch_for(&base).await,
+            true => self.checker.vouch_for_first(&base),
+            false => self.checker.vouch_for(&base).await,
         };
         answers.push((me.get(), mine.map_err(|e| e.to_string())));
         let vouch = |id: u64| answers.iter().any(|(of, a)| *of == id && a.is_ok());
@@ -268,71 +289,34 @@ impl Node {
             true => Ok(command.into()),
             false => Err("the members have changed meanwhile".to_owned()),
         };
-        self.propose_if(|_| are_those()).await
-    }
-
-    pub(super) async fn ask_for_base(
-        &self,
-        id: NodeId,
-        address: &str,
-        base: &Base,
-        adopts: bool,
-    ) -> Result<(), String> {
-        let (me, cluster) = {
-            let identity = self.identity();
-            (identity.node, identity.cluster.as_ref().map(|c| c.cluster))
-        };
-        let request = v1::RaftHoldsBaseRequest {
-            envelope: cluster.map(|c| envelope(c, me, id.get())),
-            base: Some(redoubt_proto::base(base)),
-            adopts,
-        };
-        let mut peer = self.peers().at(address);
-        match self.env().timeout(RPC_DEADLINE, peer.holds_base(request)).await {
-            Ok(Ok(answer)) => answer.into_inner().refused.map_or(Ok(()), Err),
-            Ok(Err(status)) => Err(said(&status)),
-            Err(elapsed) => Err(elapsed.to_string()),
-        }
-    }
-
-    /// Returns the size of the stream after the base, in bytes and in editlogs of this node's size.
-    pub fn since_base(&self) -> (u64, u64) {
-        let (at, tail) = {
-            let state = self.state();
-            let at = state.admission.base().map_or(Offset::ZERO, Base::at);
-            (at, state.admission.position().tail)
-        };
-        let bytes = tail.since(at).unwrap_or(0);
-        (
-            bytes,
-            bytes / u64::from(self.config().storage.segment_bytes).max(1),
-        )
+        self.proposer.propose_if(|_| are_those()).await
     }
 
     /// Records a replay's offer to compact, and returns whether that replay has the turn.
     ///
     /// # Errors
     /// When this node does not lead.
-    pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
-        self.leading()?;
-        let (bytes, editlogs) = self.since_base();
+    pub(super) fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
+        self.consensus.leading()?;
+        let (bytes, editlogs) = self.space.since_base();
         // Lease renewals also fill editlogs, although they are not part of the stream.
         let gains = editlogs > 0 || self.storage.starts().len() > 2;
-        let due = self.config().fold_after.is_due(bytes, editlogs) || (gains && self.folds_for_room(bytes));
+        let due =
+            self.config.fold_after.is_due(bytes, editlogs) || (gains && self.space.folds_for_room(bytes));
         let mut turns = self.turns();
         if bytes == 0 {
             turns.nothing_to_fold();
         }
-        Ok(turns.hear(offer, due, self.env().now()))
+        Ok(turns.hear(offer, due, self.env.now()))
     }
 
     /// Requests a compaction now. Returns `false` if there is nothing to compact.
     ///
     /// # Errors
     /// When this node does not lead.
-    pub fn want_fold(&self) -> Result<bool, ProposeError> {
-        self.leading()?;
-        let any = self.since_base().0 > 0;
+    pub(super) fn want_fold(&self) -> Result<bool, ProposeError> {
+        self.consensus.leading()?;
+        let any = self.space.since_base().0 > 0;
         if any {
             self.turns().want();
         }

@@ -2,17 +2,19 @@
 //!
 //! A configured archive is tried first, so that the other nodes keep their disks and networks for current writes.
 
-use super::node::Node;
+use super::consensus::Consensus;
+use super::peers::channel;
 use super::types::Peer;
-use crate::base::{PutError, ReadBaseError};
+use crate::base::{BaseStore, PutError, ReadBaseError};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use redoubt_archive::Archive;
-use redoubt_env::Elapsed;
+use redoubt_env::{Elapsed, Env};
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{self, get_base_response};
 use redoubt_types::limits::{BASE_CHUNK_BYTES, BASE_SILENCE_MAX, GRPC_MESSAGE_BYTES_MAX};
-use redoubt_types::{Base, BaseName, payload_crc};
+use redoubt_types::{Base, BaseName, JournalName, payload_crc};
+use std::sync::Arc;
 
 /// The bytes of an RDB from some position on, in pieces of any size.
 type Rdb = BoxStream<'static, Result<Bytes, String>>;
@@ -32,11 +34,24 @@ impl Source<'_> {
     }
 }
 
-impl Node {
+/// Reads this node's bases, and gets missing or damaged ones from the archive or from peers.
+pub(super) struct BaseFetcher {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) bases: BaseStore,
+    pub(super) journal: JournalName,
+    pub(super) archive: Option<Archive>,
+}
+
+impl BaseFetcher {
     fn sources(&self) -> impl Iterator<Item = Source<'_>> {
-        let me = self.identity().node;
-        let others = self.members().into_iter().filter(move |(id, _)| *id != me);
-        let archive = self.config().archive.iter().map(Source::Archive);
+        let me = self.consensus.identity().node;
+        let others = self
+            .consensus
+            .members()
+            .into_iter()
+            .filter(move |(id, _)| *id != me);
+        let archive = self.archive.iter().map(Source::Archive);
         archive.chain(others.map(|(_, peer)| Source::Node(peer)))
     }
 
@@ -45,10 +60,10 @@ impl Node {
     /// # Errors
     /// When no source delivers it. The next attempt resumes after the bytes that have arrived.
     pub(super) async fn fetch_base(&self) -> Result<(), String> {
-        let Some(base) = self.state().admission.base().cloned() else {
+        let Some(base) = self.consensus.state().admission.base().cloned() else {
             return Ok(());
         };
-        if self.bases().holds(&base) {
+        if self.bases.holds(&base) {
             return Ok(());
         }
         let mut why = Vec::new();
@@ -70,7 +85,7 @@ impl Node {
     /// Downloads `base` from `source`. It is stored only if it matches its manifest, whatever the source.
     async fn take_base(&self, source: &Source<'_>, base: &Base) -> Result<(), String> {
         let text = |e: PutError| e.to_string();
-        let Some(mut incoming) = self.bases().begin(base.clone()).await.map_err(text)? else {
+        let Some(mut incoming) = self.bases.begin(base.clone()).await.map_err(text)? else {
             return Ok(());
         };
         let mut rdb = self.rdb(source, base.name, incoming.came()).await?;
@@ -89,7 +104,7 @@ impl Node {
     /// When a chunk can't be repaired now.
     pub(super) async fn mend_bases(&self) -> Result<(), String> {
         let mut left = Ok(());
-        for (name, at) in self.bases().damage().await.map_err(|e| e.to_string())? {
+        for (name, at) in self.bases.damage().await.map_err(|e| e.to_string())? {
             if let Err(why) = self.mend_from_anybody(name, at).await {
                 left = Err(format!(
                     "base {name} is damaged here at byte {at}, and nobody has that part: {why}"
@@ -122,12 +137,12 @@ impl Node {
             chunk.extend_from_slice(&bytes);
         }
         chunk.truncate(BASE_CHUNK_BYTES);
-        let mended = self.bases().mend(name, at, chunk.freeze()).await;
+        let mended = self.bases.mend(name, at, chunk.freeze()).await;
         mended.map_err(|e| e.to_string())
     }
 
     async fn next_of(&self, rdb: &mut Rdb) -> Result<Option<Bytes>, String> {
-        let next = self.env().timeout(BASE_SILENCE_MAX, rdb.try_next()).await;
+        let next = self.env.timeout(BASE_SILENCE_MAX, rdb.try_next()).await;
         next.map_err(|e| e.to_string())?
     }
 
@@ -135,10 +150,10 @@ impl Node {
         let silent = |e: Elapsed| e.to_string();
         match source {
             Source::Archive(archive) => {
-                let cluster = self.identity().cluster.as_ref().map(|c| c.cluster);
+                let cluster = self.consensus.identity().cluster.as_ref().map(|c| c.cluster);
                 let cluster = cluster.ok_or("this node belongs to no cluster yet")?;
-                let shelf = archive.of(cluster, self.journal());
-                let opened = self.env().timeout(BASE_SILENCE_MAX, shelf.rdb(&name, from)).await;
+                let shelf = archive.of(cluster, &self.journal);
+                let opened = self.env.timeout(BASE_SILENCE_MAX, shelf.rdb(&name, from)).await;
                 let rdb = opened.map_err(silent)?.map_err(|e| e.to_string())?;
                 Ok(rdb.map_err(|e| e.to_string()).boxed())
             }
@@ -146,15 +161,15 @@ impl Node {
                 let request = v1::GetBaseRequest {
                     start: None,
                     cluster_id: String::new(),
-                    journal: self.journal().to_string(),
+                    journal: self.journal.to_string(),
                     name: Some(redoubt_proto::base_name(&name)),
                     from,
                 };
                 // Use a separate connection. On the shared one, a large transfer would delay elections and appends.
-                let mut journal = JournalClient::new(crate::server::channel(self.env(), &peer.address))
+                let mut journal = JournalClient::new(channel(&self.env, &peer.address))
                     .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
                 let asked = journal.get_base(request);
-                let opened = self.env().timeout(BASE_SILENCE_MAX, asked).await;
+                let opened = self.env.timeout(BASE_SILENCE_MAX, asked).await;
                 let events = opened.map_err(silent)?.map_err(|s| s.message().to_owned())?;
                 let mut at = from;
                 let chunks = events.into_inner().map(move |event| {
@@ -171,8 +186,8 @@ impl Node {
     ///
     /// # Errors
     /// When the base is not held, is damaged or can't be opened.
-    pub async fn read_base(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
-        let read = self.bases().read(name, from).await;
+    pub(super) async fn read_base(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
+        let read = self.bases.read(name, from).await;
         if let Err(ReadBaseError::Damaged { at, .. }) = &read {
             tracing::error!(base = %name, at, "this node's copy of a base is damaged");
         }

@@ -21,18 +21,25 @@ mod model;
 
 pub use plan::{Change, MEMBERS_MAX};
 
+use super::bases::BaseChecker;
+use super::calls::Transport;
+use super::condition::Conditions;
 use super::config::ProposeError;
-use super::node::{Node, Raft};
-use super::types::{Peer, StoredMembership, carried, membership_to_wire};
-use crate::segment::{ClusterMembershipSeed, SeedMember};
+use super::consensus::{Consensus, Raft};
+use super::proposal::Proposer;
+use super::steward::LeaderTransfer;
+use super::types::{Peer, StoredMembership, carried};
+use crate::segment::SeedMember;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use plan::{Roll, Step, next_step};
+use redoubt_env::Env;
 use redoubt_proto::v1;
+use redoubt_types::NodeId;
 use redoubt_types::limits::RPC_DEADLINE;
-use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of entries by which a learner may lag when it becomes a voter. A busy leader writes that many in a moment. Until the new
@@ -63,93 +70,27 @@ pub struct Standing {
     pub heard: Option<Duration>,
 }
 
-impl Node {
-    /// Makes this empty node wait to be added to `cluster`. A repeated call succeeds too.
-    ///
-    /// # Errors
-    /// When the node belongs to another cluster, or is not the node `meant`.
-    pub async fn join(&self, cluster: ClusterId, replid: ReplId, meant: NodeId) -> Result<(), String> {
-        let me = self.identity().node;
-        if meant != me {
-            return Err(format!("node {meant} is meant, and this is {me}"));
-        }
-        let own = self.identity().cluster.clone();
-        let seed = own
-            .filter(|own| own.cluster == cluster)
-            .unwrap_or(ClusterMembershipSeed {
-                cluster,
-                replid,
-                members: Vec::new(),
-            });
-        self.adopt(seed).await
-    }
+/// Takes the leader's steps in a membership change.
+pub(crate) struct MemberChanges {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) transport: Transport,
+    pub(super) checker: Arc<BaseChecker>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) transfer: Arc<LeaderTransfer>,
+    pub(super) conditions: Conditions,
+}
 
-    /// Returns the voters with their current addresses, or `None` while the voters are changing.
-    pub(crate) fn settled_voters(&self) -> Option<Vec<SeedMember>> {
-        let metrics = self.raft().ok()?.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let configs = membership.get_joint_config();
-        if configs.len() != 1
-            || configs
-                != metrics
-                    .committed_membership_config
-                    .membership()
-                    .get_joint_config()
-        {
-            return None;
-        }
-        let voter = |id| {
-            let peer = membership.get_node(&id)?;
-            Some(SeedMember {
-                node: NodeId::new(id)?,
-                name: peer.name.clone(),
-                address: self.address_of(id, peer),
-            })
-        };
-        membership.voter_ids().map(voter).collect()
-    }
-
-    /// Returns this copy's view of its Raft group. The other fields are left empty.
-    pub(crate) fn group(&self) -> v1::JournalCopy {
-        let node_id = self.identity().node.get();
-        let mut copy = v1::JournalCopy {
-            node_id,
-            role: self.role().to_owned(),
-            ..Default::default()
-        };
-        let Ok(raft) = self.raft() else { return copy };
-        copy.cluster_id = self
-            .identity()
-            .cluster
-            .as_ref()
-            .map(|seed| seed.cluster.to_string());
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let stored = &metrics.membership_config;
-        copy.leader = metrics.current_leader.and_then(|id| {
-            let peer = stored.membership().get_node(&id)?;
-            Some(v1::Member {
-                node_id: id,
-                name: peer.name.clone(),
-                address: self.address_of(id, peer),
-            })
-        });
-        copy.membership = Some(membership_to_wire(stored.membership()));
-        copy.membership_committed = stored.log_id() == metrics.committed_membership_config.log_id();
-        copy.term = metrics.current_term;
-        copy
-    }
-
+impl MemberChanges {
     /// Takes one step towards `voters`, if the request is meant for this copy and it leads.
     pub(crate) async fn align(
         &self,
         envelope: Option<&v1::RaftEnvelope>,
         voters: Vec<SeedMember>,
     ) -> Result<Changing, String> {
-        self.meant_for_us(envelope)?;
+        self.consensus.meant_for_us(envelope)?;
         // Only one of the initial voters can propose the genesis, so wait for it.
-        if self.state().admission.lineage().is_none() {
+        if self.consensus.state().admission.lineage().is_none() {
             return Err("the journal has not begun".to_owned());
         }
         self.change_members(&Change::Align(voters))
@@ -158,10 +99,12 @@ impl Node {
     }
 
     /// Returns the status of every member. The list is empty unless this node leads.
-    pub fn standings(&self) -> Vec<Standing> {
-        let Ok(raft) = self.raft() else { return Vec::new() };
-        let me = self.identity().node.get();
-        let members = self.members();
+    pub(super) fn standings(&self) -> Vec<Standing> {
+        let Ok(raft) = self.consensus.raft() else {
+            return Vec::new();
+        };
+        let me = self.consensus.identity().node.get();
+        let members = self.consensus.members();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(replication) = metrics
@@ -173,7 +116,7 @@ impl Node {
         };
         let last = metrics.last_log_index.map_or(0, |index| index + 1);
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-        let now = self.env().now();
+        let now = self.env.now();
         let standing = |(node, peer): (NodeId, Peer)| {
             let id = node.get();
             let (lacks, heard) = if id == me {
@@ -201,16 +144,19 @@ impl Node {
     ///
     /// # Errors
     /// `Ok(Err(_))` says why the change is impossible. `Err(_)` means that this node can't decide now.
-    pub async fn change_members(&self, change: &Change) -> Result<Result<Changing, String>, ProposeError> {
-        let (raft, _) = self.leading()?;
+    pub(super) async fn change_members(
+        &self,
+        change: &Change,
+    ) -> Result<Result<Changing, String>, ProposeError> {
+        let (raft, _) = self.consensus.leading()?;
         let seen: StoredMembership = raft.metrics().borrow_watched().membership_config.as_ref().clone();
         let membership = seen.membership();
         let roll = Roll {
             configs: membership.get_joint_config().clone(),
             members: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
         };
-        self.addresses.book().follow(membership);
-        let step = next_step(&roll, change, |name| self.addresses.book().is_gone(name));
+        self.consensus.book().follow(membership);
+        let step = next_step(&roll, change, |name| self.consensus.book().is_gone(name));
         let step = match step {
             Ok(step) => step,
             Err(why) => return Ok(Err(why)),
@@ -218,26 +164,26 @@ impl Node {
         let told = match step {
             Step::Done => return Ok(Ok(Changing::Done)),
             Step::Finish(voters) => {
-                self.write_members(&raft, &seen, voters, false).await?;
+                self.proposer.write_members(&raft, &seen, voters, false).await?;
                 "a change of members is finished".to_owned()
             }
             Step::Learn(id, peer) => {
                 let text = format!("{} learns", peer.name);
                 let learner = ChangeMembers::AddNodes(BTreeMap::from([(id, peer)]));
-                self.write_members(&raft, &seen, learner, true).await?;
+                self.proposer.write_members(&raft, &seen, learner, true).await?;
                 text
             }
             Step::Readdress(id, peer) => {
                 let text = format!("{} is at {}", peer.name, peer.address);
-                self.addresses.book().meet(id, &peer.address);
+                self.consensus.book().meet(id, &peer.address);
                 let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]));
-                self.write_members(&raft, &seen, moved, true).await?;
+                self.proposer.write_members(&raft, &seen, moved, true).await?;
                 tracing::info!("the membership says so by now: {text}");
                 text
             }
             Step::Forget(id) => {
                 let gone = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
-                self.write_members(&raft, &seen, gone, true).await?;
+                self.proposer.write_members(&raft, &seen, gone, true).await?;
                 "a learner went".to_owned()
             }
             Step::Vote { voters, new } => return self.have_vote(&raft, &seen, voters, new).await,
@@ -254,7 +200,7 @@ impl Node {
         new: Option<u64>,
     ) -> Result<Result<Changing, String>, ProposeError> {
         let goes_on = |text: String| Ok(Ok(Changing::GoesOn(text)));
-        let me = self.identity().node.get();
+        let me = self.consensus.identity().node.get();
         let standings = self.standings();
         let name = |id: u64| {
             let of = standings.iter().find(|s| s.node.get() == id);
@@ -292,14 +238,14 @@ impl Node {
         }
         if !voters.contains(&me) {
             // Hand over first. A leader that removed itself would have to lead a group that it doesn't belong to.
-            let Some(to) = self.most_advanced_follower(|id| voters.contains(&id)) else {
+            let Some(to) = self.transfer.most_advanced_follower(|id| voters.contains(&id)) else {
                 return goes_on("this node leads, and nobody else can yet".to_owned());
             };
-            self.hand_over_to(to).await;
+            self.transfer.hand_over_to(to).await;
             return goes_on(format!("{} is asked to lead", name(to)));
         }
         let names: Vec<String> = voters.iter().map(|id| name(*id)).collect();
-        self.write_members(raft, seen, voters, false).await?;
+        self.proposer.write_members(raft, seen, voters, false).await?;
         let names = names.join(", ");
         tracing::info!("the voters are {names}");
         goes_on(format!("the voters are {names}"))
@@ -307,12 +253,16 @@ impl Node {
 
     /// Returns the `voters` that do not respond, each with the reason.
     async fn silent_among(&self, voters: &BTreeSet<u64>) -> BTreeMap<u64, String> {
-        let me = self.identity().node;
-        let members = self.members().into_iter();
+        let me = self.consensus.identity().node;
+        let members = self.consensus.members().into_iter();
         let others = members.filter(|(id, _)| *id != me && voters.contains(&id.get()));
         let asked = others.map(|(id, peer)| async move {
             let id = id.get();
-            match self.env().timeout(RPC_DEADLINE, self.vote_of(id, &peer)).await {
+            match self
+                .env
+                .timeout(RPC_DEADLINE, self.transport.vote_of(id, &peer))
+                .await
+            {
                 Ok((_, Ok(_))) => None,
                 Ok((_, Err(why))) => Some((id, why)),
                 Err(elapsed) => Some((id, format!("({}: {elapsed})", peer.name))),
@@ -326,11 +276,12 @@ impl Node {
     /// # Errors
     /// When they don't. The message names the nodes that failed to vouch.
     async fn hold_base(&self, new: Option<u64>, voters: &BTreeSet<u64>) -> Result<(), String> {
-        let Some(base) = self.state().admission.base().cloned() else {
+        let Some(base) = self.consensus.state().admission.base().cloned() else {
             return Ok(());
         };
-        let me = self.identity().node;
+        let me = self.consensus.identity().node;
         let members = self
+            .consensus
             .members()
             .into_iter()
             .filter(|(id, _)| voters.contains(&id.get()));
@@ -338,9 +289,9 @@ impl Node {
             let base = &base;
             async move {
                 let held = if id == me {
-                    self.vouch_for(base).await.map_err(|e| e.to_string())
+                    self.checker.vouch_for(base).await.map_err(|e| e.to_string())
                 } else {
-                    self.ask_for_base(id, &peer.address, base, false).await
+                    self.transport.ask_for_base(id, &peer.address, base, false).await
                 };
                 (id.get(), held.map_err(|e| format!("{}: {e}", peer.name)))
             }

@@ -1,9 +1,10 @@
 //! Makes Raft's calls to peers. Every request names the cluster and both node ids (H6).
 
-use super::addresses::Addresses;
+use super::addresses::book::Addresses;
 use super::checkpoint::Checkpoint;
 use super::coalesce::coalesced;
 use super::condition::{Condition, Conditions};
+use super::envelope::{envelope, said};
 use super::legs::in_legs;
 use super::machine::Progress;
 use super::pace::{PAUSE, Pace};
@@ -26,7 +27,6 @@ use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_client::RaftClient;
 use redoubt_types::{ClusterId, NodeId};
-use std::error::Error;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -114,58 +114,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             ..self.new_client(target, node).await
         }
     }
-}
-
-pub(super) fn envelope(cluster: ClusterId, from: NodeId, to: u64) -> v1::RaftEnvelope {
-    v1::RaftEnvelope {
-        cluster_id: cluster.to_string(),
-        from_node: from.get(),
-        to_node: to,
-    }
-}
-
-/// Checks that a peer's request names `cluster` and the node id `me` (H6).
-///
-/// # Errors
-/// When it doesn't. The message is for the peer's log.
-pub(super) fn meant_for(
-    envelope: Option<&v1::RaftEnvelope>,
-    cluster: &str,
-    me: NodeId,
-) -> Result<(), String> {
-    let envelope = envelope.ok_or("field `envelope` is missing")?;
-    if redoubt_env::planted::on("h06_any_incarnation") {
-        return Ok(());
-    }
-    if envelope.cluster_id != cluster {
-        return Err(format!(
-            "meant for cluster {}, this node is of {cluster:?}",
-            envelope.cluster_id
-        ));
-    }
-    if envelope.to_node != me.get() {
-        return Err(format!(
-            "meant for incarnation {:016x}, this is {me}",
-            envelope.to_node
-        ));
-    }
-    Ok(())
-}
-
-/// Describes a status with its root cause. tonic's own message is only "transport error".
-pub(crate) fn said(status: &tonic::Status) -> String {
-    let mut text = status.message().to_owned();
-    let mut cause = status.source();
-    while let Some(e) = cause {
-        if e.source().is_none() {
-            text = format!("{text}: {e}");
-        }
-        cause = e.source();
-    }
-    if text.is_empty() {
-        text = format!("gRPC status {:?}", status.code());
-    }
-    text
 }
 
 fn unreachable(status: tonic::Status) -> RPCError<TypeConfig> {

@@ -1,40 +1,46 @@
 //! One node's copy of one journal: its storage, its identity, and Raft once it belongs to a cluster.
+//!
+//! [`Node`] starts and stops the copy. Each other job has a type of its own, which does not know `Node`.
 
-use super::addresses::Addresses;
-use super::checkpoint::{Checkpoint, began_as};
-use super::condition::Conditions;
+mod start;
+mod tasks;
+
+use super::addresses::AddressKeeper;
+use super::aside::RepairTrigger;
+use super::bases::{BaseChecker, BaseCommand, BaseDoubt, Compaction, Standpoint};
+use super::condition::Condition;
 use super::config::{NodeConfig, NodeError, ProposeError, raft_config};
+use super::consensus::{Consensus, Raft};
+use super::fetch::BaseFetcher;
 use super::log_store::LogStore;
 use super::machine::{JournalState, Machine, Progress};
-use super::network::{Network, meant_for};
-use super::open::{CopyConfig, Directory, Named};
-use super::outlook::DiskNeeds;
+use super::member::{Change, Changing, MemberChanges, Standing};
+use super::network::Network;
+use super::outlook::DiskSpace;
 use super::pages::Pages;
 use super::peers::Peers;
-use super::proposal::forward;
-use super::pulse::Pulse;
-use super::repair::fetched;
-use super::types::{Data, Peer, TypeConfig, log_id_from_disk};
+use super::proposal::{Proposed, Proposer};
+use super::pulse::Heartbeats;
+use super::read_index::QuorumReads;
+use super::steward::LeaderTransfer;
+use super::trim::Trimmer;
+use super::types::{Data, Peer};
 use super::usage::Usage;
-use crate::append::{Command, Genesis, IndexEntry, Seek};
-use crate::base::{BaseStore, Turns};
-use crate::catalog::{Catalog, DEFAULT_NUMBER};
+use crate::append::{Command, Genesis, IndexEntry, Refused, Seek, Verdict};
+use crate::base::{BaseStore, Offer, ReadBaseError, Turns};
+use crate::catalog::Catalog;
 use crate::segment::{
-    Checked, ClusterMembershipSeed, DiskTally, Identity, LogId, LogRecord, ReadError, Recovered, Rot, Storage,
+    Checked, ClusterMembershipSeed, DiskTally, Identity, LogRecord, ReadError, Recovered, Rot, Storage,
 };
-use openraft::ServerState;
+use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use redoubt_env::{Env, Task};
-use redoubt_proto::v1;
-use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
-use redoubt_types::{JournalName, NodeId};
+use redoubt_types::{Base, BaseName, Chain, ClusterId, Epoch, HolderId, JournalName, NodeId, Offset, ReplId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-
-pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
 
 /// How often a node checks whether the journal's genesis must still be proposed.
 const GENESIS_EVERY: Duration = Duration::from_millis(100);
@@ -55,33 +61,28 @@ impl Drop for Unfinished<'_> {
 /// A node of the journal.
 pub struct Node {
     env: Env,
-    config: NodeConfig,
+    config: Arc<NodeConfig>,
     journal: JournalName,
-    /// `None` for the journal `default`.
-    pub(super) named: Option<Named>,
-    pub(super) pulse: Mutex<Pulse>,
-    /// Whether the upkeep tasks may sleep.
-    pub(super) quiet: watch::Sender<bool>,
-    pub(super) usage: Mutex<Usage>,
-    pub(super) disk_needs: DiskNeeds,
+    is_named: bool,
     pub(super) storage: Storage,
-    /// The disk conditions that followers have reported to this node as leader.
-    pub(super) conditions: Conditions,
-    /// The members' current addresses.
-    pub(super) addresses: Addresses,
-    /// A random number that identifies this run of the node.
-    pub(super) life: u64,
-    /// The reason why this process must stop acting as the node.
-    ends: watch::Sender<Option<String>>,
     recovered: Recovered,
-    identity: Mutex<Identity>,
-    pub(super) machine: Machine,
     /// The older parts of the index.
-    pub(super) pages: Pages,
+    pages: Arc<Pages>,
+    bases: BaseStore,
     peers: Peers,
-    pub(super) bases: BaseStore,
-    turns: Mutex<Turns>,
-    raft: watch::Sender<Option<Raft>>,
+    pub(crate) consensus: Arc<Consensus>,
+    proposer: Arc<Proposer>,
+    pub(crate) reads: QuorumReads,
+    pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) transfer: Arc<LeaderTransfer>,
+    pub(crate) member_changes: MemberChanges,
+    pub(super) addresses: AddressKeeper,
+    space: Arc<DiskSpace>,
+    checker: Arc<BaseChecker>,
+    compaction: Compaction,
+    fetcher: BaseFetcher,
+    trimmer: Trimmer,
+    repair: RepairTrigger,
     bootstrapping: tokio::sync::Mutex<()>,
     /// Whether Raft's start was interrupted: see [`Unfinished`].
     start_cut: watch::Sender<bool>,
@@ -90,81 +91,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the data directory, and starts Raft if the node belongs to a cluster.
-    ///
-    /// # Errors
-    /// When the directory is locked, damaged below what is known durable, or of an unknown format.
-    pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<Node>, NodeError> {
-        let copy = CopyConfig::of_default(env, config);
-        let directory = copy.open_directory()?;
-        Node::start(copy, directory).await
-    }
-
-    /// The part of [`Node::open`] that does not block.
-    pub(crate) async fn start(copy: CopyConfig, directory: Directory) -> Result<Arc<Node>, NodeError> {
-        let CopyConfig {
-            env,
-            config,
-            named,
-            disk_needs,
-        } = copy;
-        let Directory {
-            storage,
-            recovered,
-            bases,
-        } = directory;
-        let every = config.checkpoint_every;
-        let committed = recovered.committed.as_ref().map(log_id_from_disk);
-        let beginning = match &recovered.beginning {
-            None => None,
-            Some(bytes) => Some(Checkpoint::decode(bytes).ok_or(NodeError::Beginning)?),
-        };
-        let began_as = began_as(beginning.as_ref(), &storage).await;
-        let checkpoint = began_as.and_then(|c| Checkpoint::newest(&storage, committed, c));
-        let state = JournalState::from(checkpoint.or_else(|| beginning.clone()), every, &env);
-        let node = Arc::new(Node {
-            machine: Machine::new(env.clone(), storage.clone(), state, beginning),
-            pages: Pages::new(env.clone(), storage.clone(), every),
-            peers: named
-                .as_ref()
-                .map_or_else(|| Peers::new(env.clone()), |named| named.peers.clone()),
-            journal: named.as_ref().map(|named| named.name.clone()).unwrap_or_default(),
-            named,
-            disk_needs,
-            pulse: Mutex::default(),
-            quiet: watch::Sender::new(false),
-            usage: Mutex::default(),
-            bases,
-            turns: Mutex::default(),
-            identity: Mutex::new(recovered.identity.clone()),
-            raft: watch::Sender::new(None),
-            bootstrapping: tokio::sync::Mutex::new(()),
-            start_cut: watch::Sender::new(false),
-            genesis: Mutex::new(None),
-            stewards: Mutex::default(),
-            conditions: Conditions::default(),
-            addresses: Addresses::default(),
-            life: env.random_nonzero(),
-            ends: watch::Sender::new(None),
-            env,
-            config,
-            storage,
-            recovered,
-        });
-        let steward = node.env.spawn(Node::look_after(Arc::downgrade(&node)));
-        let bases = node.env.spawn(Node::keep_bases(Arc::downgrade(&node)));
-        let scrub = node.env.spawn(Node::scrub_bases(Arc::downgrade(&node)));
-        let room = node.env.spawn(Node::keep_room(Arc::downgrade(&node)));
-        let acquainted = node.env.spawn(Node::keep_acquainted(Arc::downgrade(&node)));
-        let stewards = vec![steward, bases, scrub, room, acquainted];
-        *node.stewards.lock().unwrap_or_else(PoisonError::into_inner) = stewards;
-        let seed = node.identity().cluster.clone();
-        if let Some(seed) = seed {
-            node.start_raft(&seed).await?;
-        }
-        Ok(node)
-    }
-
     /// The node's configuration.
     pub fn config(&self) -> &NodeConfig {
         &self.config
@@ -175,13 +101,9 @@ impl Node {
         &self.journal
     }
 
-    pub(super) fn number(&self) -> u64 {
-        self.named.as_ref().map_or(DEFAULT_NUMBER, |named| named.number)
-    }
-
     /// Subscribes to the changes of this node's catalog.
     pub fn catalog(&self) -> watch::Receiver<Arc<Catalog>> {
-        self.machine.catalog.subscribe()
+        self.consensus.machine.catalog.subscribe()
     }
 
     /// The environment.
@@ -189,29 +111,24 @@ impl Node {
         &self.env
     }
 
-    /// The leader's schedule of compactions.
-    pub fn turns(&self) -> MutexGuard<'_, Turns> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Its identity.
     pub fn identity(&self) -> MutexGuard<'_, Identity> {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+        self.consensus.identity()
     }
 
     /// Locks the journal's state on this node. Never hold the guard across an await.
     pub fn state(&self) -> MutexGuard<'_, JournalState> {
-        self.machine.state()
+        self.consensus.state()
     }
 
     /// Subscribes to the changes of the tail and the lineage on this node.
     pub fn progress(&self) -> watch::Receiver<Progress> {
-        self.machine.progress()
+        self.consensus.progress()
     }
 
     /// Subscribes to the changes of the writer and its session. Appends and renewals don't count as changes.
     pub fn writer_changes(&self) -> watch::Receiver<super::WriterSummary> {
-        self.machine.writer.subscribe()
+        self.consensus.machine.writer.subscribe()
     }
 
     /// Reads log records of `start..end`: as many as fit in `max_bytes`, but at least one.
@@ -228,22 +145,23 @@ impl Node {
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
     pub async fn index(&self, seek: Seek, most: usize) -> Result<Vec<IndexEntry>, ReadError> {
-        self.pages.read(&self.machine, seek, most).await
+        self.pages.read(&self.consensus.machine, seek, most).await
     }
 
-    /// The id of the last record, durable or not.
-    pub(super) fn last_log_id(&self) -> Option<LogId> {
-        self.storage.last_log_id()
+    /// The bases that this node holds.
+    pub fn bases(&self) -> &BaseStore {
+        &self.bases
     }
 
-    /// Returns records of `first..end` for a peer that lacks them.
-    pub(super) async fn fetch(&self, first: u64, end: u64) -> Result<v1::RaftFetchResponse, String> {
-        // Get the commit before the records, so that the records below it are certainly the committed ones.
-        let committed_end = self.progress().borrow().applied_end;
-        let before = first.checked_sub(1).and_then(|i| self.storage.log_id_at(i));
-        let records = self.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
-        let last = self.last_log_id();
-        fetched(records.map_err(|e| e.to_string())?, before, last, committed_end)
+    /// Where this node's log begins, and the chain there.
+    pub fn begins_at(&self) -> (Offset, Chain) {
+        // Read this first. Only an empty journal is adopted, so any trimming point lies after the journal's first offset.
+        let began = self.state().admission.begins();
+        let trimmed = self.consensus.machine.beginning();
+        trimmed
+            .map(|b| (b.standing.tail, b.standing.tail_chain))
+            .filter(|trimmed| trimmed.0 > began.0)
+            .unwrap_or(began)
     }
 
     /// The counts of disk faults since the node was opened.
@@ -264,11 +182,6 @@ impl Node {
         self.storage.check(pace)
     }
 
-    /// Becomes `Some` with the first damage that is found on this node's disk.
-    pub(super) fn rot(&self) -> watch::Receiver<Option<Rot>> {
-        self.storage.rot()
-    }
-
     /// Whether corruption is the disk's only fault. A repair can fix that, so the node need not end for good.
     pub fn can_be_repaired(&self) -> bool {
         self.storage.rot().borrow().is_some() && self.storage.failed().borrow().is_none()
@@ -278,8 +191,8 @@ impl Node {
     pub async fn failed(&self) -> NodeError {
         let mut storage = self.storage.failed();
         let mut start_cut = self.start_cut.subscribe();
-        let mut ends = self.ends.subscribe();
-        let mut raft = self.raft.subscribe();
+        let mut ends = self.addresses.ends.subscribe();
+        let mut raft = self.consensus.raft.subscribe();
         let stopped = async {
             let Ok(Some(raft)) = raft.wait_for(Option::is_some).await.map(|r| r.clone()) else {
                 return std::future::pending().await;
@@ -305,11 +218,6 @@ impl Node {
         }
     }
 
-    /// Makes this process end, because another process acts as the same node.
-    pub(super) fn must_end(&self, why: String) {
-        self.ends.send_replace(Some(why));
-    }
-
     /// Stops Raft and then the storage. Returns whether both stopped cleanly. Only then may this process open the directory again, since
     /// otherwise a task may still act as the old node.
     pub async fn shutdown(&self) -> bool {
@@ -318,8 +226,8 @@ impl Node {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clear();
-        self.disk_needs.forget(self.number());
-        let raft = self.raft.borrow().clone();
+        self.space.disk_needs.forget(self.consensus.number);
+        let raft = self.consensus.raft.borrow().clone();
         // Raft waits for its pending writes, and those may be waiting for disk space.
         self.storage.hurry();
         let mut in_order = true;
@@ -359,13 +267,33 @@ impl Node {
         self.adopt(seed).await
     }
 
+    /// Makes this empty node wait to be added to `cluster`. A repeated call succeeds too.
+    ///
+    /// # Errors
+    /// When the node belongs to another cluster, or is not the node `meant`.
+    pub async fn join(&self, cluster: ClusterId, replid: ReplId, meant: NodeId) -> Result<(), String> {
+        let me = self.identity().node;
+        if meant != me {
+            return Err(format!("node {meant} is meant, and this is {me}"));
+        }
+        let own = self.identity().cluster.clone();
+        let seed = own
+            .filter(|own| own.cluster == cluster)
+            .unwrap_or(ClusterMembershipSeed {
+                cluster,
+                replid,
+                members: Vec::new(),
+            });
+        self.adopt(seed).await
+    }
+
     /// Durably records that the node belongs to the cluster of `seed`, and starts Raft.
     pub(crate) async fn adopt(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
         let _one_at_a_time = self.bootstrapping.lock().await;
         let mut identity = self.identity().clone();
         match &identity.cluster {
             Some(old) if *old == seed => {
-                if self.raft.borrow().is_some() {
+                if self.consensus.raft.borrow().is_some() {
                     return Ok(());
                 }
                 if *self.start_cut.borrow() {
@@ -399,23 +327,26 @@ impl Node {
             env: self.env.clone(),
             cluster: seed.cluster,
             me,
-            conditions: self.conditions.clone(),
-            addresses: self.addresses.clone(),
-            life: self.life,
+            conditions: self.space.conditions.clone(),
+            addresses: self.consensus.addresses.clone(),
+            life: self.consensus.life,
             peers: self.peers.clone(),
-            is_named: self.named.is_some(),
+            is_named: self.is_named,
             progress: self.progress(),
         };
         let unfinished = Unfinished(&self.start_cut);
-        let store = LogStore::new(self.storage.clone(), &self.recovered, self.machine.clone());
-        let config =
-            Arc::new(raft_config(&seed.cluster.to_string(), self.named.is_some()).map_err(|e| fatal(&e))?);
-        let raft = Raft::new(me.get(), config, network, store, self.machine.clone())
+        let store = LogStore::new(
+            self.storage.clone(),
+            &self.recovered,
+            self.consensus.machine.clone(),
+        );
+        let config = Arc::new(raft_config(&seed.cluster.to_string(), self.is_named).map_err(|e| fatal(&e))?);
+        let raft = Raft::new(me.get(), config, network, store, self.consensus.machine.clone())
             .await
             .map_err(|e| fatal(&e))?;
         if seed.members.is_empty() {
             // This node has joined an existing cluster, and learns the members from that cluster's log (H6).
-            self.raft.send_replace(Some(raft));
+            self.consensus.raft.send_replace(Some(raft));
             std::mem::forget(unfinished);
             return Ok(());
         }
@@ -441,73 +372,31 @@ impl Node {
             cluster: seed.cluster,
             replid: seed.replid,
         });
-        let keeper = propose_genesis(self.env.clone(), raft.clone(), self.machine.clone(), genesis);
+        let keeper = propose_genesis(
+            self.env.clone(),
+            raft.clone(),
+            self.consensus.machine.clone(),
+            genesis,
+        );
         *self.genesis.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.env.spawn(keeper));
-        self.raft.send_replace(Some(raft));
+        self.consensus.raft.send_replace(Some(raft));
         std::mem::forget(unfinished);
         Ok(())
     }
 
-    pub(super) fn raft(&self) -> Result<Raft, ProposeError> {
-        self.raft.borrow().clone().ok_or(ProposeError::NotBootstrapped)
-    }
-
-    /// The connections for calls other than replication.
-    pub(super) fn peers(&self) -> &Peers {
-        &self.peers
-    }
-
-    /// Returns Raft if a peer's request names this cluster and this node id.
-    pub(super) fn meant_for_us(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
-        {
-            let identity = self.identity();
-            let cluster = identity
-                .cluster
-                .as_ref()
-                .map(|c| c.cluster.to_string())
-                .unwrap_or_default();
-            meant_for(envelope, &cluster, identity.node)?;
-        }
-        self.raft().map_err(|e| e.to_string())
-    }
-
     /// `host:port` of the leader, if this node knows of one.
     pub fn leader(&self) -> Option<String> {
-        let raft = self.raft().ok()?;
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let id = metrics.current_leader?;
-        let leader = metrics.membership_config.membership().get_node(&id)?;
-        Some(self.address_of(id, leader))
+        self.consensus.leader()
     }
 
     /// Returns `leader`, `follower`, `candidate`, `learner`, `stopped` or `not bootstrapped`.
     pub fn role(&self) -> &'static str {
-        let Ok(raft) = self.raft() else {
-            return "not bootstrapped";
-        };
-        match raft.metrics().borrow_watched().state {
-            ServerState::Leader => "leader",
-            ServerState::Follower => "follower",
-            ServerState::Candidate => "candidate",
-            ServerState::Learner => "learner",
-            ServerState::Shutdown => "stopped",
-        }
+        self.consensus.role()
     }
 
     /// Returns the members by node id, with their current addresses.
     pub fn members(&self) -> Vec<(NodeId, Peer)> {
-        let Ok(raft) = self.raft() else { return Vec::new() };
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let nodes = metrics.membership_config.membership().nodes();
-        nodes
-            .filter_map(|(id, peer)| {
-                let address = self.address_of(*id, peer);
-                let name = peer.name.clone();
-                Some((NodeId::new(*id)?, Peer { name, address }))
-            })
-            .collect()
+        self.consensus.members()
     }
 
     /// Checks that this node leads, and has applied everything that earlier leaders acknowledged.
@@ -515,25 +404,122 @@ impl Node {
     /// # Errors
     /// When the node is not the leader, or has not applied an entry of its own term yet.
     pub fn leads(&self) -> Result<(), ProposeError> {
-        self.leading().map(drop)
+        self.consensus.leading().map(drop)
+    }
+}
+
+/// The public methods of the copy's jobs. Each job's type documents the details and the errors.
+impl Node {
+    /// Proposes a command.
+    pub async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
+        self.proposer.propose(command).await
     }
 
-    /// Returns Raft and the term, if this node leads and has applied an entry of its own term. Only then does its state include everything
-    /// that earlier leaders acknowledged, so only then may it decide on a proposal (H1).
-    pub(super) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
-        let raft = self.raft()?;
-        let term = {
-            let leader = raft.as_leader().map_err(|f| forward(&f))?;
-            leader.term()
-        };
-        if self.state().applied_term() != Some(term)
-            && !redoubt_env::planted::on("h01_leader_before_its_term")
-        {
-            return Err(ProposeError::NotReady(
-                "the leader has not applied an entry of its own term yet".into(),
-            ));
-        }
-        Ok((raft, term))
+    /// Proposes the command that `decide` derives from the current state, and waits for its verdict.
+    pub async fn propose_if<R>(
+        &self,
+        decide: impl FnOnce(&JournalState) -> Result<Command, R>,
+    ) -> Result<Result<Verdict, R>, ProposeError> {
+        self.proposer.propose_if(decide).await
+    }
+
+    /// Waits until this node has applied everything that was acknowledged before the call.
+    pub async fn confirm(&self) -> Result<(), ProposeError> {
+        self.reads.confirm().await
+    }
+
+    /// Checks that `holder` was still the writer of `epoch` when this call began.
+    pub async fn confirm_writer(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+    ) -> Result<Result<(), Refused>, ProposeError> {
+        self.reads.confirm_writer(epoch, holder).await
+    }
+
+    /// Returns the status of every member.
+    pub fn standings(&self) -> Vec<Standing> {
+        self.member_changes.standings()
+    }
+
+    /// Takes the next step of a membership change.
+    pub async fn change_members(&self, change: &Change) -> Result<Result<Changing, String>, ProposeError> {
+        self.member_changes.change_members(change).await
+    }
+
+    /// The condition of this node's disk.
+    pub fn condition(&self) -> Condition {
+        self.space.condition()
+    }
+
+    /// Returns the size of the stream after the base, in bytes and in editlogs of this node's size.
+    pub fn since_base(&self) -> (u64, u64) {
+        self.space.since_base()
+    }
+
+    /// The journal's quota, and its use of it.
+    pub fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.space.quota.usage()
+    }
+
+    /// The total size of this node's complete bases.
+    pub fn bases_bytes(&self) -> u64 {
+        self.space.quota.bases_bytes()
+    }
+
+    /// Returns the total size of the log's files, without blocking the runtime.
+    pub async fn editlogs_bytes(&self) -> std::io::Result<u64> {
+        self.space.quota.editlogs_bytes().await
+    }
+
+    /// Returns the stream's state at `at`, according to this node's log.
+    pub async fn standpoint(&self, at: Offset) -> Result<Standpoint, BaseDoubt> {
+        self.checker.standpoint(at).await
+    }
+
+    /// Checks that this node holds `base`, and that its own log has the base's chain, txid and database at that offset (H19).
+    pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseDoubt> {
+        self.checker.vouch_for(base).await
+    }
+
+    /// Like [`Node::vouch_for`], for the base of an adoption.
+    pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseDoubt> {
+        self.checker.vouch_for_first(base)
+    }
+
+    /// Returns the held bases that this node's log confirms, oldest first, up to the journal's current base.
+    pub async fn bases_vouched_for(&self) -> Vec<Base> {
+        self.checker.bases_vouched_for().await
+    }
+
+    /// The leader's schedule of compactions.
+    pub fn turns(&self) -> MutexGuard<'_, Turns> {
+        self.compaction.turns()
+    }
+
+    /// Makes a base the journal's base, if a majority of the voters vouch for it.
+    pub async fn commit_base(&self, command: BaseCommand) -> Result<Result<Verdict, String>, ProposeError> {
+        self.compaction.commit_base(command).await
+    }
+
+    /// Records a replay's offer to compact, and returns whether that replay has the turn.
+    pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
+        self.compaction.hear_offer(offer)
+    }
+
+    /// Requests a compaction now. Returns `false` if there is nothing to compact.
+    pub fn want_fold(&self) -> Result<bool, ProposeError> {
+        self.compaction.want_fold()
+    }
+
+    /// Returns the bytes of a base from `from` to the end of that chunk.
+    pub async fn read_base(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
+        self.fetcher.read_base(name, from).await
+    }
+
+    /// Waits until damage is found on this node's disk and the others form a quorum without it.
+    pub async fn must_step_aside(&self) -> Rot {
+        self.repair.must_step_aside().await
     }
 }
 

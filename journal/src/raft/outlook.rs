@@ -10,15 +10,20 @@
 //! free 12                       others took the space. No base fits, so none is reserved for it and the log may use it
 //! ```
 
-use super::node::Node;
-use crate::segment::NextBase;
-use redoubt_types::BaseName;
+use super::condition::{Condition, Conditions};
+use super::config::{NodeConfig, ProposeError};
+use super::consensus::{Consensus, Raft};
+use super::usage::QuotaMeter;
+use crate::append::Command;
+use crate::base::BaseStore;
+use crate::catalog::CatalogChange;
+use crate::segment::{NextBase, Storage};
+use openraft::async_runtime::WatchReceiver;
+use redoubt_env::Env;
+use redoubt_types::{Base, BaseName, Offset};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// How often a node checks its free space.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Compaction is due when the free space beyond the next base's falls below this many editlogs.
 const EARLY_EDITLOGS: u64 = 4;
 /// A compaction that only frees space is worthwhile once the stream after the base reaches the base's size divided by this.
@@ -123,64 +128,134 @@ fn left_over(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) 
     }
 }
 
-impl Node {
-    /// Checks the free space periodically, for as long as the node lives.
-    pub(super) async fn keep_room(node: Weak<Node>) {
-        while let Some(node) = node.upgrade() {
-            if let Err(why) = node.look_at_room().await {
-                tracing::warn!("how much room the next base has is not known: {why}");
-            }
-            node.rest(LOOK_EVERY).await;
-        }
-    }
+/// Decides which commands fit on the members' disks, and keeps space free for the next base.
+pub(super) struct DiskSpace {
+    pub(super) env: Env,
+    pub(super) config: Arc<NodeConfig>,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) storage: Storage,
+    pub(super) bases: BaseStore,
+    pub(super) quota: QuotaMeter,
+    /// The disk conditions that followers have reported to this node as leader.
+    pub(super) conditions: Conditions,
+    pub(super) disk_needs: DiskNeeds,
+}
 
-    async fn look_at_room(&self) -> std::io::Result<()> {
-        let editlog = u64::from(self.config().storage.segment_bytes);
+impl DiskSpace {
+    pub(super) async fn look_at_room(&self) -> std::io::Result<()> {
+        let editlog = u64::from(self.config.storage.segment_bytes);
         let lacks_room = self.storage.is_refused();
         // A base must not make a log with plenty of space short. If the log is short already, the base is the remedy.
         let leaves = match lacks_room || self.conditions.board().outlook.is_short {
             true => 0,
             false => 2 * editlog,
         };
-        let shelf = self.bases().tidy(leaves, lacks_room).await?;
+        let shelf = self.bases.tidy(leaves, lacks_room).await?;
         let bases = Bases {
-            newest: self.state().admission.base().map_or(0, |b| b.bytes),
+            newest: self.consensus.state().admission.base().map_or(0, |b| b.bytes),
             refused: shelf.refused,
             coming: shelf.coming,
         };
-        let folds_at = self.config().fold_after.bytes;
+        let folds_at = self.config.fold_after.bytes;
         let (since, free) = (self.since_base().0, shelf.volume.free);
         let outlook = Outlook::of(bases, since, free, editlog, folds_at);
         self.storage.keep_room_for(outlook.next_base);
-        let hears_of_commits = self.leading().is_ok() || self.addresses.book().is_led_since(self.env().now());
+        let hears_of_commits =
+            self.consensus.leading().is_ok() || self.consensus.book().is_led_since(self.env.now());
         let left_over = left_over(shelf.settled, shelf.refused, hears_of_commits);
         // A refused base may be one that never fits. That must not cost the other journals their history.
         let usual = Outlook::of(Bases { refused: 0, ..bases }, since, free, editlog, folds_at);
         self.disk_needs
-            .note(self.number(), short_below(usual.next_base, editlog), free);
-        let is_short = outlook.is_short || self.disk_needs.is_short() || self.usage().is_short(bases.newest);
+            .note(self.consensus.number, short_below(usual.next_base, editlog), free);
+        let is_short =
+            outlook.is_short || self.disk_needs.is_short() || self.quota.usage().is_short(bases.newest);
         self.conditions.board().outlook = Outlook {
             left_over,
             is_short,
             ..outlook
         };
-        self.measure_disk().await
+        self.quota.measure_disk().await
     }
 
     /// Whether this leader should compact to free space, with `since` bytes of stream after the base. Compaction is due at once if data is
     /// waiting for space. It is also due when a disk will soon lack space for a base, but only if there is enough to gain.
     pub(super) fn folds_for_room(&self, since: u64) -> bool {
-        let Ok((raft, term)) = self.leading() else {
+        let Ok((raft, term)) = self.consensus.leading() else {
             return false;
         };
         if self.admits_data(&raft, term).is_err() {
             return true;
         }
-        let now = self.env().now();
-        let base = self.state().admission.base().map_or(0, |b| b.bytes);
+        let now = self.env.now();
+        let base = self.consensus.state().admission.base().map_or(0, |b| b.bytes);
         let board = self.conditions.board();
         let is_near = (board.outlook.is_short && board.outlook.fits) || board.is_any_low(now);
         is_near && since >= base / GAINED_PART
+    }
+
+    /// Returns the size of the stream after the base, in bytes and in editlogs of this node's size.
+    pub(super) fn since_base(&self) -> (u64, u64) {
+        let (at, tail) = {
+            let state = self.consensus.state();
+            let at = state.admission.base().map_or(Offset::ZERO, Base::at);
+            (at, state.admission.position().tail)
+        };
+        let bytes = tail.since(at).unwrap_or(0);
+        (bytes, bytes / u64::from(self.config.storage.segment_bytes).max(1))
+    }
+
+    /// The condition of this node's disk.
+    pub(super) fn condition(&self) -> Condition {
+        Condition::of(&self.storage)
+    }
+
+    /// Checks that there is space for data, as far as this leader of `term` knows (H4).
+    ///
+    /// # Errors
+    /// [`ProposeError::NoRoom`] when no majority has space, and [`ProposeError::OverQuota`] at the disk quota.
+    fn admits_data(&self, raft: &Raft, term: u64) -> Result<(), ProposeError> {
+        self.quota.usage().admits_data()?;
+        let me = (self.consensus.identity().node.get(), self.condition());
+        let now = self.env.now();
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        match self.conditions.board().has_room(me, term, configs, now) {
+            true => Ok(()),
+            false => Err(ProposeError::NoRoom),
+        }
+    }
+
+    /// Checks that there is space for `command`, as far as this leader of `term` knows (H4).
+    ///
+    /// # Errors
+    /// [`ProposeError::NoRoom`] when there is none. An append also fails at the disk quota.
+    pub(super) fn admits_command(
+        &self,
+        command: &Command,
+        raft: &Raft,
+        term: u64,
+    ) -> Result<(), ProposeError> {
+        let mine = self.condition();
+        let has_room = match command {
+            Command::Append(entry) => {
+                self.quota.usage().at(entry.start).admits_data()?;
+                return self.admits_data(raft, term);
+            }
+            // Both commands free disk space.
+            Command::Base(_) | Command::Catalog(CatalogChange::Delete(_)) => {
+                mine < Condition::Full || self.storage.has_last_room(0)
+            }
+            _ if mine == Condition::Full => false,
+            _ => {
+                let metrics = raft.metrics();
+                let metrics = metrics.borrow_watched();
+                let configs = metrics.membership_config.membership().get_joint_config();
+                let me = (self.consensus.identity().node.get(), mine);
+                self.conditions.board().takes_control(me, configs)
+            }
+        };
+        has_room.then_some(()).ok_or(ProposeError::NoRoom)
     }
 }
 

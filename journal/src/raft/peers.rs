@@ -1,18 +1,21 @@
 //! Connections to other nodes.
 
 use super::frames::{self, Messages};
-use crate::server::channel;
 use futures_util::TryFutureExt;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use hyper_util::rt::TokioIo;
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
 use redoubt_proto::v1::raft_client::RaftClient;
 use redoubt_proto::v1::{RaftAppendRequest, RaftAppendResponse};
-use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, RPC_DEADLINE};
+use redoubt_types::limits::{
+    GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_MESSAGE_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES,
+    KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT, RPC_DEADLINE,
+};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::Status;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint, Uri};
 
 /// A call's responses, once the peer has accepted the call.
 type Answers = Result<Messages<RaftAppendResponse>, Status>;
@@ -118,6 +121,27 @@ impl Peers {
     fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns a channel to the peer at `address` (`host:port`). It connects on first use, and again after a failure.
+pub(crate) fn channel(env: &Env, address: &str) -> Channel {
+    let (env, address) = (env.clone(), address.to_owned());
+    let connector = tower::service_fn(move |_: Uri| {
+        let (env, address) = (env.clone(), address.clone());
+        async move {
+            env.connect_to_node(&address, RPC_DEADLINE)
+                .await
+                .map(TokioIo::new)
+        }
+    });
+    Endpoint::from_static("http://peer")
+        .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
+        .max_frame_size(GRPC_FRAME_BYTES_MAX)
+        .http2_keep_alive_interval(KEEPALIVE_EVERY)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .connect_with_connector_lazy(connector)
 }
 
 fn raft_client(channel: Channel) -> RaftClient<Channel> {

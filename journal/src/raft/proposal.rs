@@ -1,14 +1,19 @@
 //! Proposes commands, and waits for their verdicts.
 
 use super::config::ProposeError;
+use super::consensus::{Consensus, Raft, forward};
 use super::machine::JournalState;
-use super::node::Node;
-use super::types::{Data, TypeConfig};
+use super::outlook::DiskSpace;
+use super::pulse::Heartbeats;
+use super::types::{Data, Peer, StoredMembership, TypeConfig};
 use crate::append::{Command, Verdict};
-use openraft::errors::{ClientWriteError, ForwardToLeader};
+use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
+use openraft::{ChangeMembers, Precondition};
+use redoubt_env::Env;
 use redoubt_types::limits::RPC_DEADLINE;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// A pending proposal. It resolves when this node has applied the entry.
@@ -29,24 +34,35 @@ impl Proposed {
     }
 }
 
-impl Node {
+/// Proposes commands and membership changes, if this node leads and the disks have space.
+pub(super) struct Proposer {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) space: Arc<DiskSpace>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+}
+
+impl Proposer {
     /// Proposes a command. Successive proposals reach the log in order, or not at all.
     ///
     /// # Errors
     /// When this node may not propose. Nothing was proposed in that case.
-    pub async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
+    pub(super) async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
         if matches!(command, Command::Append(_)) {
-            self.throttle().await;
+            self.space.quota.throttle().await;
         }
-        self.wake().await;
+        self.heartbeats.wake().await;
         self.enqueue(command).await
     }
 
     async fn enqueue(&self, command: &Command) -> Result<Proposed, ProposeError> {
-        let (raft, term) = self.leading()?;
-        self.admits_command(command, &raft, term)?;
+        let (raft, term) = self.consensus.leading()?;
+        self.space.admits_command(command, &raft, term)?;
         if let Command::Append(entry) = command {
-            self.usage().add(entry.payload.len() as u64, self.env().now());
+            self.space
+                .quota
+                .usage()
+                .add(entry.payload.len() as u64, self.env.now());
         }
         let (responder, verdict) = ProgressResponder::complete_only();
         let enqueued = raft
@@ -59,31 +75,43 @@ impl Node {
     /// Proposes the command that `decide` derives from the current state, and waits for its verdict.
     ///
     /// # Errors
-    /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Node::propose`] and [`Proposed::verdict`].
-    pub async fn propose_if<R>(
+    /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Proposer::propose`] and [`Proposed::verdict`].
+    pub(super) async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<Verdict, R>, ProposeError> {
         // Wake the group first, so that no wait comes between the decision and the proposal.
-        self.wake().await;
-        self.leading()?;
-        let command = match decide(&self.state()) {
+        self.heartbeats.wake().await;
+        self.consensus.leading()?;
+        let command = match decide(&self.consensus.state()) {
             Ok(command) => command,
             Err(refused) => return Ok(Err(refused)),
         };
         let proposed = self.enqueue(&command).await?;
-        let verdict = self.env().timeout(RPC_DEADLINE, proposed.verdict()).await;
+        let verdict = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
         verdict
             .map_err(|e| ProposeError::NotReady(e.to_string()))?
             .map(Ok)
     }
-}
 
-pub(super) fn forward(f: &ForwardToLeader<TypeConfig>) -> ProposeError {
-    match &f.leader_node {
-        Some(peer) => ProposeError::NotLeader {
-            leader: Some(peer.address.clone()),
-        },
-        None => ProposeError::NotReady(f.to_string()),
+    /// Changes the membership if it still equals `seen`. With `retain`, removed voters stay as learners.
+    pub(super) async fn write_members(
+        &self,
+        raft: &Raft,
+        seen: &StoredMembership,
+        change: impl Into<ChangeMembers<u64, Peer>>,
+        retain: bool,
+    ) -> Result<(), ProposeError> {
+        self.heartbeats.wake().await;
+        self.consensus.leading()?;
+        let if_seen: [Precondition<TypeConfig>; 1] = [Precondition::LastMembershipLogId {
+            last_membership_log_id: *seen.log_id(),
+        }];
+        let changed = raft.change_membership_if(change, retain, if_seen);
+        let changed = self.env.timeout(RPC_DEADLINE, changed).await;
+        let changed = changed.map_err(|e| ProposeError::NotReady(e.to_string()))?;
+        changed
+            .map(drop)
+            .map_err(|e| ProposeError::NotReady(e.to_string()))
     }
 }

@@ -17,19 +17,23 @@ mod election;
 mod placement;
 
 use super::condition::Condition;
-use super::node::{Node, Raft};
+use super::consensus::{Consensus, Raft};
+use super::outlook::DiskSpace;
 use super::types::{LogId, TypeConfig, carried, log_id_from_disk, log_id_to_wire, vote_to_wire};
+use crate::segment::Storage;
 use election::{ElectionTimer, PATIENCE};
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, RaftMetrics};
 use placement::{Probation, preference};
+use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::group_echo::Kind;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
 use redoubt_types::{BaseName, BootTime, Offset, Quota};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 
 type Metrics = RaftMetrics<TypeConfig>;
 
@@ -83,7 +87,20 @@ fn without_waiting(trigger: impl Future) {
     tokio::task::unconstrained(trigger).now_or_never();
 }
 
-impl Node {
+/// Sends and answers a copy's group heartbeats, and starts its elections.
+pub(crate) struct Heartbeats {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) space: Arc<DiskSpace>,
+    pub(super) storage: Storage,
+    /// `false` for the journal `default`, which uses openraft's own timers.
+    pub(super) is_named: bool,
+    pub(super) pulse: Mutex<Pulse>,
+    /// Whether the upkeep tasks may sleep.
+    pub(super) quiet: watch::Sender<bool>,
+}
+
+impl Heartbeats {
     pub(super) fn pulse(&self) -> MutexGuard<'_, Pulse> {
         self.pulse.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -95,10 +112,10 @@ impl Node {
     /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and group
     /// heartbeat. If it stands for election, it decrements `elections_left`.
     pub(crate) fn beat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
-        let Ok(raft) = self.raft() else {
+        let Ok(raft) = self.consensus.raft() else {
             return self.set_quiet(true);
         };
-        let (now, metrics) = (self.env().now(), raft.metrics());
+        let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
         if self.sends_beats(&metrics) {
             let mut pulse = self.pulse();
@@ -111,18 +128,18 @@ impl Node {
                 .filter(|(id, _)| **id != metrics.id)
             {
                 let beat = v1::GroupBeat {
-                    number: self.number(),
+                    number: self.consensus.number,
                     from_node: metrics.id,
                     to_node: *id,
                     term: metrics.current_term,
                     committed_end,
-                    life: self.life,
+                    life: self.consensus.life,
                 };
-                send(self.address_of(*id, peer), beat);
+                send(self.consensus.address_of(*id, peer), beat);
             }
         }
         let since = *self.pulse().follows_since.get_or_insert(now);
-        let heard = self.addresses.book().led_at().map_or(since, |at| at.max(since));
+        let heard = self.consensus.book().led_at().map_or(since, |at| at.max(since));
         let is_leaderless = now.since(heard) >= PATIENCE;
         if !is_leaderless {
             self.pulse().election = None;
@@ -138,12 +155,12 @@ impl Node {
         let timer = pulse
             .election
             .get_or_insert_with(|| ElectionTimer::new(heard, self.rank(metrics), term));
-        timer.is_due(term, now, || self.env().random_nonzero())
+        timer.is_due(term, now, || self.env.random_nonzero())
     }
 
     /// How many followers should stand for election before this one.
     fn rank(&self, metrics: &Metrics) -> u32 {
-        let voters = preference(metrics.membership_config.membership(), self.number());
+        let voters = preference(metrics.membership_config.membership(), self.consensus.number);
         let before = voters.iter().take_while(|id| **id != metrics.id);
         before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
     }
@@ -151,9 +168,10 @@ impl Node {
     /// Responds to a leader's group heartbeat.
     pub(crate) fn echo(&self, beat: &v1::GroupBeat) -> v1::GroupEcho {
         let Some(raft) = self
+            .consensus
             .raft()
             .ok()
-            .filter(|_| self.identity().node.get() == beat.to_node)
+            .filter(|_| self.consensus.identity().node.get() == beat.to_node)
         else {
             return v1::GroupEcho::default();
         };
@@ -161,7 +179,7 @@ impl Node {
         let metrics = metrics.borrow_watched();
         let follows = (metrics.current_leader, metrics.current_term) == (Some(beat.from_node), beat.term);
         if follows {
-            self.addresses.book().is_led(self.env().now(), beat.life);
+            self.consensus.book().is_led(self.env.now(), beat.life);
         }
         let kind = match follows {
             false => Kind::Astray,
@@ -170,24 +188,20 @@ impl Node {
         };
         v1::GroupEcho {
             kind: kind as i32,
-            condition: self.condition().to_wire() as i32,
+            condition: self.space.condition().to_wire() as i32,
         }
     }
 
     /// Handles a follower's response to a group heartbeat.
     pub(crate) fn echoed(&self, follower: u64, echo: v1::GroupEcho) {
-        let (now, kind, condition) = (
-            self.env().now(),
-            echo.kind(),
-            Condition::from_wire(echo.condition),
-        );
+        let (now, kind, condition) = (self.env.now(), echo.kind(), Condition::from_wire(echo.condition));
         if matches!(kind, Kind::Behind | Kind::Level) {
-            self.conditions.board().note(follower, condition, now);
+            self.space.conditions.board().note(follower, condition, now);
         }
         self.pulse()
             .probation
             .note(follower, kind == Kind::Level, condition, now);
-        if let (Kind::Astray | Kind::Behind, Ok(raft)) = (kind, self.raft()) {
+        if let (Kind::Astray | Kind::Behind, Ok(raft)) = (kind, self.consensus.raft()) {
             without_waiting(raft.trigger().reset_backoff([follower]));
             without_waiting(raft.trigger().heartbeat());
         }
@@ -196,22 +210,25 @@ impl Node {
     /// Returns the denial of a pre-vote, if group heartbeats show that there is a leader. openraft does not see those heartbeats, and would
     /// let any restarted node depose the leader of an idle journal.
     pub(super) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
-        self.named.as_ref()?;
-        let (now, metrics) = (self.env().now(), raft.metrics());
+        if !self.is_named {
+            return None;
+        }
+        let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
         let is_recent = |ago: Option<Duration>| ago.is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
         let has_leader = if self.sends_beats(&metrics) {
             let configs = metrics.membership_config.membership().get_joint_config();
             carried(configs, |id| {
-                id == metrics.id || is_recent(self.conditions.board().heard(id, now))
+                id == metrics.id || is_recent(self.space.conditions.board().heard(id, now))
             })
         } else {
-            is_recent(self.addresses.book().led_at().map(|at| now.since(at)))
+            is_recent(self.consensus.book().led_at().map(|at| now.since(at)))
         };
         has_leader.then(|| v1::RaftVoteResponse {
             vote: Some(vote_to_wire(&metrics.vote)),
             granted: false,
             last: self
+                .storage
                 .last_log_id()
                 .map(|id| log_id_to_wire(&log_id_from_disk(&id))),
             refused: None,
@@ -220,7 +237,7 @@ impl Node {
 
     /// Makes an idle leader send a Raft heartbeat, and waits briefly for a quorum. If none responds, openraft refuses the proposal.
     pub(super) async fn wake(&self) {
-        let Some(raft) = self.named.as_ref().and_then(|_| self.raft().ok()) else {
+        let Some(raft) = self.is_named.then(|| self.consensus.raft()).and_then(Result::ok) else {
             return;
         };
         let has_rested = |metrics: &Metrics| {
@@ -239,17 +256,17 @@ impl Node {
         }
         let woken =
             async { while has_rested(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
-        let _in_time = self.env().timeout(HEARTBEAT_INTERVAL, woken).await;
+        let _in_time = self.env.timeout(HEARTBEAT_INTERVAL, woken).await;
     }
 
     /// The voter that should lead instead of this copy, if there is one.
     pub(crate) fn better_leader(&self) -> Option<u64> {
-        let (now, metrics) = (self.env().now(), self.raft().ok()?.metrics());
+        let (now, metrics) = (self.env.now(), self.consensus.raft().ok()?.metrics());
         let metrics = metrics.borrow_watched();
         if !self.sends_beats(&metrics) || !is_settled(&metrics) {
             return None;
         }
-        let voters = preference(metrics.membership_config.membership(), self.number());
+        let voters = preference(metrics.membership_config.membership(), self.consensus.number);
         let mut preferred = voters.into_iter().take_while(|id| *id != metrics.id);
         preferred.find(|id| self.pulse().probation.take_passed(*id, now))
     }
@@ -257,38 +274,31 @@ impl Node {
     /// Whether the journal's upkeep has nothing to do.
     fn is_idle(&self, metrics: &Metrics, now: BootTime) -> bool {
         let activity = {
-            let state = self.state();
+            let state = self.consensus.state();
             Activity {
                 tail: state.admission.position().pending_end,
                 base: state.admission.base().map(|base| base.name),
                 beginning: state.beginning(),
                 membership: *metrics.membership_config.log_id(),
-                quota: self.usage().quota,
-                is_disk_short: self.disk_needs.is_short(),
+                quota: self.space.quota.usage().quota,
+                is_disk_short: self.space.disk_needs.is_short(),
             }
         };
         let is_well = is_settled(metrics)
-            && self.condition() == Condition::Well
-            && self.usage().admits_data().is_ok()
-            && !self.addresses.book().has_moved();
+            && self.space.condition() == Condition::Well
+            && self.space.quota.usage().admits_data().is_ok()
+            && !self.consensus.book().has_moved();
         let mut pulse = self.pulse();
         pulse.beats += 1;
         if !is_well || pulse.activity != activity {
             (pulse.activity, pulse.active_at) = (activity, now);
         }
-        now.since(pulse.active_at) >= QUIET_AFTER && !(pulse.beats + self.number()).is_multiple_of(STIR_EVERY)
+        now.since(pulse.active_at) >= QUIET_AFTER
+            && !(pulse.beats + self.consensus.number).is_multiple_of(STIR_EVERY)
     }
 
     fn set_quiet(&self, is_quiet: bool) {
         self.quiet
             .send_if_modified(|was| std::mem::replace(was, is_quiet) != is_quiet);
-    }
-
-    /// Pauses an upkeep task for `pause`, and then for as long as the journal is quiet. `default` is never quiet.
-    pub(super) async fn rest(self: Arc<Self>, pause: Duration) {
-        let (env, mut quiet) = (self.env().clone(), self.quiet.subscribe());
-        drop(self);
-        env.sleep(pause).await;
-        drop(quiet.wait_for(|is_quiet| !is_quiet).await);
     }
 }

@@ -12,20 +12,21 @@
 //! earlier request also settles later requests that carry no entries. It would thus count a voter that has since followed another leader
 //! (H8).
 
+use super::calls::Transport;
 use super::config::ProposeError;
-use super::network::{envelope, said};
-use super::node::{Node, Raft};
-use super::types::{LogId, Membership, TypeConfig, Vote, carried, log_id_from_wire, vote_from_wire};
+use super::consensus::{Consensus, Raft};
+use super::types::{LogId, Membership, TypeConfig, Vote, carried, log_id_from_wire};
 use crate::append::Refused;
-use crate::raft::Peer;
+use crate::segment::Storage;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;
-use redoubt_env::planted;
+use redoubt_env::{Env, planted};
 use redoubt_proto::v1;
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{Epoch, HolderId};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// A leader's request for confirmation, and the voters that have confirmed so far.
@@ -81,14 +82,22 @@ pub(super) async fn of_core<T: Send + 'static>(
     answer.await.map_err(|_| "Raft has ended".to_owned())
 }
 
-impl Node {
+/// Confirms with a quorum that this node has applied every acknowledged entry.
+pub(crate) struct QuorumReads {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) transport: Transport,
+    pub(super) storage: Storage,
+}
+
+impl QuorumReads {
     /// Waits until this node has applied everything that was acknowledged before the call. The leader confirms that position with a quorum.
     ///
     /// # Errors
     /// When no quorum confirms within [`RPC_DEADLINE`].
-    pub async fn confirm(&self) -> Result<(), ProposeError> {
-        let asked = self.env().timeout(RPC_DEADLINE, async {
-            let read = if self.raft()?.is_leader() {
+    pub(super) async fn confirm(&self) -> Result<(), ProposeError> {
+        let asked = self.env.timeout(RPC_DEADLINE, async {
+            let read = if self.consensus.raft()?.is_leader() {
                 self.read_index_as_leader().await
             } else {
                 self.read_index_of_leader().await
@@ -116,13 +125,13 @@ impl Node {
     /// # Errors
     /// The outer error: this node does not lead, or no quorum confirms within [`RPC_DEADLINE`]. The inner error: another epoch was granted,
     /// or this one was released.
-    pub async fn confirm_writer(
+    pub(super) async fn confirm_writer(
         &self,
         epoch: Epoch,
         holder: HolderId,
     ) -> Result<Result<(), Refused>, ProposeError> {
         if !planted::on("h14_leader_vouches_alone") {
-            let asked = self.env().timeout(RPC_DEADLINE, async {
+            let asked = self.env.timeout(RPC_DEADLINE, async {
                 let read = self.read_index_as_leader().await?;
                 self.applied(read).await
             });
@@ -130,12 +139,12 @@ impl Node {
                 .await
                 .map_err(|e| ProposeError::NotReady(format!("no quorum answered: {e}")))??;
         }
-        Ok(self.state().admission.writes(epoch, holder))
+        Ok(self.consensus.state().admission.writes(epoch, holder))
     }
 
     /// Waits until this node has applied the log up to and including `read`.
     async fn applied(&self, read: LogId) -> Result<(), ProposeError> {
-        let mut progress = self.progress();
+        let mut progress = self.consensus.progress();
         let caught_up = progress.wait_for(|p| p.applied_end > read.index).await;
         caught_up
             .map(drop)
@@ -147,17 +156,17 @@ impl Node {
     /// # Errors
     /// When this node does not lead, or no quorum confirms that it does.
     pub(super) async fn read_index_as_leader(&self) -> Result<LogId, ProposeError> {
-        let raft = self.raft()?;
+        let raft = self.consensus.raft()?;
         let noted = of_core(&raft, |state| Noted {
             vote: *state.vote_ref(),
             committed: state.cluster_committed().copied(),
             membership: state.membership_state.effective().membership().clone(),
         });
         let noted = noted.await.map_err(ProposeError::NotReady)?;
-        let (term, me) = (noted.vote.leader_id.term, self.identity().node.get());
+        let (term, me) = (noted.vote.leader_id.term, self.consensus.identity().node.get());
         if !noted.vote.committed || noted.vote.leader_id.voted_for != me {
             return Err(ProposeError::NotLeader {
-                leader: self.leader(),
+                leader: self.consensus.leader(),
             });
         }
         let committed = noted
@@ -172,7 +181,7 @@ impl Node {
             .membership
             .nodes()
             .filter(|(id, _)| **id != me)
-            .map(|(id, peer)| self.vote_of(*id, peer))
+            .map(|(id, peer)| self.transport.vote_of(*id, peer))
             .collect();
         let mut why = String::new();
         while !carried {
@@ -195,15 +204,15 @@ impl Node {
     /// # Errors
     /// When this node does not lead, loses the leadership, or can't commit within [`RPC_DEADLINE`].
     pub(super) async fn whole_log_as_leader(&self) -> Result<LogId, ProposeError> {
-        let raft = self.raft()?;
+        let raft = self.consensus.raft()?;
         let term = of_core(&raft, |state| state.vote_ref().leader_id.term).await;
         let term = term.map_err(ProposeError::NotReady)?;
         // Every entry that was ever sent to a peer was read from this log, so `last` covers them all.
-        let last = self.last_log_id();
+        let last = self.storage.last_log_id();
         let last = last.ok_or_else(|| ProposeError::NotReady("the log is empty".into()))?;
-        let mut progress = self.progress();
+        let mut progress = self.consensus.progress();
         let applied = progress.wait_for(|p| p.applied_end > last.index);
-        let applied = self.env().timeout(RPC_DEADLINE, applied).await;
+        let applied = self.env.timeout(RPC_DEADLINE, applied).await;
         applied
             .map_err(|e| ProposeError::NotReady(format!("not all of the log is committed: {e}")))?
             .map_err(|_| ProposeError::NotReady("the node ends".into()))?;
@@ -215,39 +224,8 @@ impl Node {
         }
     }
 
-    /// Asks a peer for its current vote.
-    pub(super) async fn vote_of(&self, id: u64, peer: &Peer) -> (u64, Result<Vote, String>) {
-        let request = v1::RaftCurrentVoteRequest {
-            envelope: self.envelope_to(id),
-        };
-        let answer = match self
-            .peers()
-            .at(&self.address_of(id, peer))
-            .current_vote(request)
-            .await
-        {
-            Ok(answer) => answer.into_inner(),
-            Err(status) => return (id, Err(format!("({}: {})", peer.name, said(&status)))),
-        };
-        let vote = answer.vote.as_ref().map(vote_from_wire);
-        let refused = || {
-            format!(
-                "({}: {})",
-                peer.name,
-                answer.refused.unwrap_or_else(|| "its answer is empty".into())
-            )
-        };
-        (id, vote.ok_or_else(refused))
-    }
-
-    fn envelope_to(&self, node: u64) -> Option<v1::RaftEnvelope> {
-        let identity = self.identity();
-        let seed = identity.cluster.as_ref()?;
-        Some(envelope(seed.cluster, identity.node, node))
-    }
-
     async fn read_index_of_leader(&self) -> Result<LogId, ProposeError> {
-        let raft = self.raft()?;
+        let raft = self.consensus.raft()?;
         let (leader, address) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -258,13 +236,13 @@ impl Node {
                 .membership()
                 .get_node(&id)
                 .ok_or_else(no_leader)?;
-            (id, self.address_of(id, peer))
+            (id, self.consensus.address_of(id, peer))
         };
         let request = v1::RaftReadIndexRequest {
-            envelope: self.envelope_to(leader),
+            envelope: self.transport.envelope_to(leader),
             whole_log: false,
         };
-        let answer = self.peers().at(&address).read_index(request).await;
+        let answer = self.transport.peers.at(&address).read_index(request).await;
         let answer = answer
             .map_err(|e| ProposeError::NotReady(e.to_string()))?
             .into_inner();
@@ -273,6 +251,26 @@ impl Node {
             (_, why) => Err(ProposeError::NotReady(
                 why.unwrap_or_else(|| "the leader's answer is empty".into()),
             )),
+        }
+    }
+
+    /// Checks that this copy votes, and holds all that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// The reason, for people.
+    pub(crate) async fn check_caught_up(&self) -> Result<(), String> {
+        if self.consensus.raft().is_err() {
+            return Err(
+                "this node belongs to no cluster: a new cluster needs `redoubt bootstrap`, \
+                        and an existing one `redoubt member add` or `redoubt member replace`"
+                    .to_owned(),
+            );
+        }
+        let confirmed = self.confirm().await;
+        confirmed.map_err(|why| format!("this node has no leader, or has not caught up: {why}"))?;
+        match self.consensus.role() {
+            "leader" | "follower" => Ok(()),
+            role => Err(format!("this node is a {role}")),
         }
     }
 }

@@ -31,7 +31,7 @@ pub use service::RepairService;
 use super::addresses::Caller;
 use super::checkpoint::Checkpoint;
 use super::config::{NodeConfig, NodeError};
-use super::network::{envelope, said};
+use super::envelope::{envelope, said};
 use super::open::CopyConfig;
 use super::peers::Peers;
 use super::types::{
@@ -510,6 +510,14 @@ pub(super) fn fetched(
         committed_end,
         refused: None,
     })
+}
+
+/// Builds the response to a fetch that this node can't serve.
+pub(super) fn fetch_refused(why: String) -> v1::RaftFetchResponse {
+    v1::RaftFetchResponse {
+        refused: Some(why),
+        ..Default::default()
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -6,6 +6,7 @@ use super::frames::Messages;
 use super::machine::snapshot_of;
 use super::node::Node;
 use super::read_index::of_core;
+use super::repair::{fetch_refused, fetched};
 use super::types::{
     TypeConfig, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
@@ -17,6 +18,7 @@ use prost::Message as _;
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_append_response::Kind;
 use redoubt_proto::v1::raft_server::Raft;
+use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
 use std::sync::{Arc, Mutex, PoisonError};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -93,7 +95,7 @@ impl RaftService {
         first: v1::RaftAppendRequest,
         requests: Messages<v1::RaftAppendRequest>,
     ) -> Messages<v1::RaftAppendResponse> {
-        let raft = match self.node.meant_for_us(first.envelope.as_ref()) {
+        let raft = match self.node.consensus.meant_for_us(first.envelope.as_ref()) {
             Ok(raft) => raft,
             Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
         };
@@ -105,7 +107,7 @@ impl RaftService {
             .chain(requests)
             .map(move |request: Result<_, Status>| {
                 let request = request.map_err(|status| status.to_string())?;
-                node.meant_for_us(request.envelope.as_ref())?;
+                node.consensus.meant_for_us(request.envelope.as_ref())?;
                 // Refuse entries that don't fit. They would block the storage, and every operation after them.
                 if !request.entries.is_empty() && node.condition() == Condition::Full {
                     let bytes = request.entries.iter().map(|e| e.encoded_len() as u64).sum();
@@ -134,7 +136,7 @@ impl RaftService {
         let answers = answers.chain(last).map(move |answer| {
             answer.map(|answer: v1::RaftAppendResponse| {
                 if matches!(answer.kind(), Kind::Success | Kind::Conflict) {
-                    node.addresses.book().is_led(node.env().now(), life);
+                    node.consensus.book().is_led(node.env().now(), life);
                 }
                 v1::RaftAppendResponse {
                     condition: node.condition().to_wire() as i32,
@@ -145,11 +147,21 @@ impl RaftService {
         answers.boxed()
     }
 
+    /// Returns records of `first..end` for a peer that lacks them.
+    async fn fetch(&self, first: u64, end: u64) -> Result<v1::RaftFetchResponse, String> {
+        // Get the commit before the records, so that the records below it are certainly the committed ones.
+        let committed_end = self.node.progress().borrow().applied_end;
+        let before = first.checked_sub(1).and_then(|i| self.node.storage.log_id_at(i));
+        let records = self.node.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
+        let last = self.node.storage.last_log_id();
+        fetched(records.map_err(|e| e.to_string())?, before, last, committed_end)
+    }
+
     async fn voted(&self, request: v1::RaftVoteRequest, pre: bool) -> Result<v1::RaftVoteResponse, String> {
-        let raft = self.node.meant_for_us(request.envelope.as_ref())?;
+        let raft = self.node.consensus.meant_for_us(request.envelope.as_ref())?;
         let rpc = vote_request(&request)?;
         let answer = if pre {
-            if let Some(denial) = self.node.deny_pre_vote(&raft) {
+            if let Some(denial) = self.node.heartbeats.deny_pre_vote(&raft) {
                 return Ok(denial);
             }
             raft.pre_vote(rpc).await
@@ -171,14 +183,6 @@ fn or_vote_refused(result: Result<v1::RaftVoteResponse, String>) -> Response<v1:
         refused: Some(why),
         ..Default::default()
     }))
-}
-
-/// Builds the response to a fetch that this node can't serve.
-pub(super) fn fetch_refused(why: String) -> v1::RaftFetchResponse {
-    v1::RaftFetchResponse {
-        refused: Some(why),
-        ..Default::default()
-    }
 }
 
 #[tonic::async_trait]
@@ -216,7 +220,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftTransferResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            let raft = self.node.meant_for_us(request.envelope.as_ref())?;
+            let raft = self.node.consensus.meant_for_us(request.envelope.as_ref())?;
             let from = request
                 .from_leader
                 .as_ref()
@@ -241,11 +245,11 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
         let result = async {
             let request = request.into_inner();
-            self.node.meant_for_us(request.envelope.as_ref())?;
+            self.node.consensus.meant_for_us(request.envelope.as_ref())?;
             let read = if request.whole_log {
-                self.node.whole_log_as_leader().await
+                self.node.reads.whole_log_as_leader().await
             } else {
-                self.node.read_index_as_leader().await
+                self.node.reads.read_index_as_leader().await
             };
             read.map_err(|e| e.to_string())
         };
@@ -262,8 +266,8 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftFetchResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            self.node.meant_for_us(request.envelope.as_ref())?;
-            self.node.fetch(request.first, request.end).await
+            self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+            self.fetch(request.first, request.end).await
         };
         Ok(Response::new(result.await.unwrap_or_else(fetch_refused)))
     }
@@ -273,7 +277,10 @@ impl Raft for RaftService {
         request: Request<v1::RaftCurrentVoteRequest>,
     ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
         let result = async {
-            let raft = self.node.meant_for_us(request.into_inner().envelope.as_ref())?;
+            let raft = self
+                .node
+                .consensus
+                .meant_for_us(request.into_inner().envelope.as_ref())?;
             of_core(&raft, |state| *state.vote_ref()).await
         };
         let (vote, refused) = match result.await {
@@ -289,7 +296,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            self.node.meant_for_us(request.envelope.as_ref())?;
+            self.node.consensus.meant_for_us(request.envelope.as_ref())?;
             let base = request.base.as_ref().ok_or("field `base` is missing")?;
             let base = redoubt_proto::base_from(base).map_err(|e| e.to_string())?;
             let vouched = match request.adopts {
@@ -307,7 +314,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::RaftMeetRequest>,
     ) -> Result<Response<v1::RaftMeetResponse>, Status> {
-        let met = self.node.met(request.into_inner()).await;
+        let met = self.node.addresses.met(request.into_inner()).await;
         Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
             refused: Some(why),
             ..Default::default()
@@ -320,7 +327,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            let raft = self.node.meant_for_us(request.envelope.as_ref())?;
+            let raft = self.node.consensus.meant_for_us(request.envelope.as_ref())?;
             let vote = request
                 .vote
                 .as_ref()

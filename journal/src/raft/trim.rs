@@ -9,12 +9,16 @@
 //!
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
-use super::bases::BaseDoubt;
-use super::node::Node;
+use super::bases::{BaseChecker, BaseDoubt};
+use super::condition::Conditions;
+use super::consensus::Consensus;
+use super::pages::Pages;
 use crate::append::Seek;
-use crate::base::Retention;
-use redoubt_env::planted;
+use crate::base::{BaseStore, Retention};
+use crate::segment::Storage;
+use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
+use std::sync::Arc;
 
 /// The maximum number of complete bases that are kept although they are newer than the journal's. One may be about to be committed.
 const NEWER_MAX: usize = 2;
@@ -23,21 +27,33 @@ fn unread(e: &dyn std::fmt::Display) -> String {
     format!("nothing is trimmed, since the log can't be read: {e}")
 }
 
-impl Node {
+/// Removes the bases and the part of the log that retention no longer needs.
+pub(super) struct Trimmer {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) checker: Arc<BaseChecker>,
+    pub(super) conditions: Conditions,
+    pub(super) storage: Storage,
+    pub(super) pages: Arc<Pages>,
+    pub(super) bases: BaseStore,
+    pub(super) retention: Retention,
+}
+
+impl Trimmer {
     /// Removes old bases and trims the log, as far as retention allows.
     ///
     /// # Errors
     /// When trimming is due but not possible.
     pub(super) async fn trim_what_bases_cover(&self) -> Result<(), String> {
         let (base, position, beginning) = {
-            let state = self.state();
+            let state = self.consensus.state();
             let base = state.admission.base().cloned();
             (base, state.admission.position(), state.beginning())
         };
         let Some(base) = base else { return Ok(()) };
-        let held = self.bases().held().borrow().clone();
+        let held = self.bases.held().borrow().clone();
         let mut bases = Vec::new();
-        for (base, judged) in self.judge_bases().await {
+        for (base, judged) in self.checker.judge_bases().await {
             match judged {
                 Ok(()) => bases.push(base),
                 // The base may be valid, and the log may be readable later.
@@ -58,7 +74,7 @@ impl Node {
             }
             // Space is short, and old history may take the space that the journal's base needs. So trim up to an earlier base.
         }
-        let damage = self.bases().damage().await.map_err(|e| e.to_string())?;
+        let damage = self.bases.damage().await.map_err(|e| e.to_string())?;
         let is_damaged = |of: &Base| damage.iter().any(|(name, _)| *name == of.name);
         let newest = match bases.last() {
             Some(newest) if *newest == base || !is_damaged(newest) => newest.clone(),
@@ -68,9 +84,9 @@ impl Node {
         // Drop the history rather than make current writes wait.
         let retention = match is_short && !is_damaged(&newest) {
             true => Retention::NEWEST,
-            false => self.config().retention,
+            false => self.retention,
         };
-        let kept = retention.keeps(beginning, position.tail, &bases, self.env().wall());
+        let kept = retention.keeps(beginning, position.tail, &bases, self.env.wall());
         // A newer base may be about to become the journal's. It may also have been abandoned, so keep only the newest few.
         let newer = held.iter().rev().filter(|b| b.at() > base.at());
         let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_MAX || left_over.contains(&b.name);
@@ -81,7 +97,7 @@ impl Node {
             // Keep the journal's base even if it is still being received.
             false => name == journals || (name.at >= kept.from && bases_kept.contains(&name)),
         };
-        let gone = self.bases().retain(keeps).await;
+        let gone = self.bases.retain(keeps).await;
         let gone = gone.map_err(|e| format!("old bases can't be removed: {e}"))?;
         if !gone.is_empty() {
             tracing::info!(
@@ -104,7 +120,7 @@ impl Node {
                 let name = needed.name;
                 return Err(format!("nothing is trimmed, since base {name} is damaged here"));
             }
-            let vouched = self.vouch_for(needed).await;
+            let vouched = self.checker.vouch_for(needed).await;
             vouched.map_err(|doubt| {
                 let name = needed.name;
                 format!("nothing is trimmed, since base {name} is not vouched for here: {doubt}")
@@ -116,13 +132,14 @@ impl Node {
     /// Trims as much of the log as possible while keeping everything from `from` on.
     async fn trim_to(&self, from: Offset) -> Result<(), String> {
         let first_kept = match self
-            .index(Seek::Offset(from), 1)
+            .pages
+            .read(&self.consensus.machine, Seek::Offset(from), 1)
             .await
             .map_err(|e| unread(&e))?
             .first()
         {
             Some(entry) => entry.log_index,
-            None => self.state().next(),
+            None => self.consensus.state().next(),
         };
         let trimmed = self.storage.trimmed().map_or(0, |id| id.index + 1);
         let starts = self.storage.starts().into_iter().rev();
@@ -131,14 +148,17 @@ impl Node {
                 true => start,
                 false => first_kept,
             };
-            let boundary = self.pages.first_boundary(&self.machine, start, last).await;
+            let boundary = self
+                .pages
+                .first_boundary(&self.consensus.machine, start, last)
+                .await;
             // The file begins inside a transaction that is not finished yet.
             let Some(checkpoint) = boundary.map_err(|e| unread(&e))? else {
                 continue;
             };
             let at = checkpoint.standing.tail;
-            self.machine.prepare(checkpoint);
-            let raft = self.raft().map_err(|e| e.to_string())?;
+            self.consensus.machine.prepare(checkpoint);
+            let raft = self.consensus.raft().map_err(|e| e.to_string())?;
             raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
             tracing::info!(
                 from = at.get(),

@@ -2,11 +2,14 @@
 //! proposals.
 
 use super::config::ProposeError;
-use super::node::Node;
+use super::machine::Machine;
+use crate::base::BaseStore;
+use crate::segment::Storage;
 use crate::workers;
+use redoubt_env::Env;
 use redoubt_types::{BootTime, Offset, Quota};
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A journal that was idle may append this much of its rate at once.
@@ -76,33 +79,42 @@ impl Usage {
     }
 }
 
-impl Node {
+/// Measures a journal's use of its quota, and delays appends that exceed the rate.
+pub(super) struct QuotaMeter {
+    pub(super) env: Env,
+    pub(super) machine: Machine,
+    pub(super) storage: Storage,
+    pub(super) bases: BaseStore,
+    pub(super) usage: Mutex<Usage>,
+}
+
+impl QuotaMeter {
     /// The journal's quota, and its use of it.
-    pub fn usage(&self) -> MutexGuard<'_, Usage> {
+    pub(super) fn usage(&self) -> MutexGuard<'_, Usage> {
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
-        usage.tail = self.progress().borrow().tail;
+        usage.tail = self.machine.progress().borrow().tail;
         usage
     }
 
     /// Waits until the rate quota allows another append.
     pub(super) async fn throttle(&self) {
-        let delay = self.usage().delay(self.env().now());
+        let delay = self.usage().delay(self.env.now());
         if !delay.is_zero() {
             self.usage().throttled += 1;
-            self.env().sleep(delay).await;
+            self.env.sleep(delay).await;
         }
     }
 
     /// Measures the journal's disk use, if a measurement is due or writes are waiting for space.
     pub(super) async fn measure_disk(&self) -> io::Result<()> {
-        let (before, began) = (*self.usage(), self.env().now());
+        let (before, began) = (*self.usage(), self.env.now());
         if began < before.measure_at && before.admits_data().is_ok() {
             return Ok(());
         }
-        let end = self.state().admission.position().pending_end;
+        let end = self.machine.state().admission.position().pending_end;
         let editlogs = self.editlogs_bytes().await?;
         let bytes = editlogs + self.bases_bytes();
-        let pause = self.env().now().since(began) * MEASURE_PAUSE_FACTOR;
+        let pause = self.env.now().since(began) * MEASURE_PAUSE_FACTOR;
         let mut usage = self.usage();
         (usage.editlogs_bytes, usage.measured_bytes) = (editlogs, bytes);
         usage.measured_end = Some(end);
@@ -121,17 +133,17 @@ impl Node {
     }
 
     /// The total size of this node's complete bases.
-    pub fn bases_bytes(&self) -> u64 {
-        self.bases().held().borrow().iter().map(|base| base.bytes).sum()
+    pub(super) fn bases_bytes(&self) -> u64 {
+        self.bases.held().borrow().iter().map(|base| base.bytes).sum()
     }
 
-    /// As [`Node::log_bytes`], without blocking the runtime.
+    /// Returns the total size of the log's files, without blocking the runtime.
     ///
     /// # Errors
     /// When the files can't be listed.
-    pub async fn editlogs_bytes(&self) -> io::Result<u64> {
+    pub(super) async fn editlogs_bytes(&self) -> io::Result<u64> {
         let storage = self.storage.clone();
-        workers::run(self.env(), move || storage.bytes()).await?
+        workers::run(&self.env, move || storage.bytes()).await?
     }
 }
 

@@ -1,6 +1,6 @@
 //! Converts verdicts and errors to responses.
 
-use crate::append::{Position, Refused, Session, WriterState};
+use crate::append::{Position, Refused, Session, Verdict, WriterState};
 use crate::raft::ProposeError;
 use crate::tail::TailError;
 use redoubt_proto::{InvalidField, v1};
@@ -110,5 +110,12 @@ pub(super) fn writer(
         session: s.map(session),
         lease_remaining_ms: lease_remaining.map(|d| d.as_millis() as u64),
         renewed_wall_ms: w.map_or(0, |w| w.renewed_wall.ms()),
+    }
+}
+
+pub(super) fn unexpected(verdict: &Verdict) -> v1::Refusal {
+    match verdict {
+        Verdict::Refused(r) => refused(r),
+        other => refusal(Reason::NotReady, format!("the log answered {other:?}")),
     }
 }

@@ -1,7 +1,7 @@
 //! Serves a writer's stream of appends.
 
-use super::answer::{invalid, not_proposed};
-use super::journal::{check, unexpected};
+use super::answer::{invalid, not_proposed, unexpected};
+use super::request::check;
 use crate::append::{AppendEntry, Command, Verdict};
 use crate::raft::{Node, Proposed};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};

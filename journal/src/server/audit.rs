@@ -8,7 +8,7 @@ mod history;
 pub(super) use history::Outcome;
 
 use super::gate::{Access, OPERATOR_JOURNAL};
-use super::journal::meant;
+use super::request::meant;
 use history::{Entry, History, Kind};
 use redoubt_env::Env;
 use redoubt_proto::{ADMIN_USER_AGENT, v1};

@@ -1,9 +1,8 @@
 //! Serves the calls that read, upload and commit bases, and those that schedule compaction.
 
 use super::answer::{invalid, not_proposed, refusal, refused};
-use super::host::OpenCopy;
-use super::journal::check;
 use super::replicas::ReplicaBoard;
+use super::request::check;
 use crate::append::{Adopt, NewBase, Verdict};
 use crate::base::{Folding, Incoming, Offer, PutError, ReadBaseError};
 use crate::budget::Account;
@@ -104,11 +103,16 @@ pub(super) async fn list(node: &Node, r: &v1::ListBasesRequest) -> v1::ListBases
     }
 }
 
-/// Receives a base, whose `first` part has been read.
-pub(super) fn put(copy: &OpenCopy, first: NextPart, parts: Streaming<v1::PutBaseRequest>) -> Put {
+/// Receives a base, whose `first` part has been read. The transfer ends when `closed` resolves.
+pub(super) fn put(
+    node: &Arc<Node>,
+    closed: impl Future<Output = ()> + Send + 'static,
+    first: NextPart,
+    parts: Streaming<v1::PutBaseRequest>,
+) -> Put {
     let (answers, told) = mpsc::channel(ANSWERS_AHEAD);
-    let (closed, taken) = (copy.closed(), take(copy.node.clone(), first, parts, answers));
-    let task = copy.node.env().spawn(async move {
+    let taken = take(node.clone(), first, parts, answers);
+    let task = node.env().spawn(async move {
         tokio::select! {
             biased; // a closed copy's directory may be open again, and must not be written to
             () = closed => {}

@@ -4,13 +4,9 @@ use super::gate::Accepted;
 use super::quota::Peer;
 use crate::raft::frames;
 use futures_util::FutureExt;
-use hyper_util::rt::TokioIo;
 use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::{Env, Timer};
-use redoubt_types::limits::{
-    GRPC_CONNECTION_WINDOW_BYTES, GRPC_FRAME_BYTES_MAX, GRPC_STREAM_WINDOW_BYTES, HANDSHAKE_DEADLINE,
-    KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT, RPC_DEADLINE,
-};
+use redoubt_types::limits::HANDSHAKE_DEADLINE;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,28 +14,6 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, watch};
 use tonic::transport::server::Connected;
-use tonic::transport::{Channel, Endpoint, Uri};
-
-/// Returns a channel to the peer at `address` (`host:port`). It connects on first use, and again after a failure.
-pub(crate) fn channel(env: &Env, address: &str) -> Channel {
-    let (env, address) = (env.clone(), address.to_owned());
-    let connector = tower::service_fn(move |_: Uri| {
-        let (env, address) = (env.clone(), address.clone());
-        async move {
-            env.connect_to_node(&address, RPC_DEADLINE)
-                .await
-                .map(TokioIo::new)
-        }
-    });
-    Endpoint::from_static("http://peer")
-        .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
-        .max_frame_size(GRPC_FRAME_BYTES_MAX)
-        .http2_keep_alive_interval(KEEPALIVE_EVERY)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .connect_with_connector_lazy(connector)
-}
 
 /// The bytes that every HTTP/2 client sends first: the preface and the header of its settings.
 const GREETING_BYTES: usize = 24 + 9;

@@ -3,8 +3,9 @@
 use super::answer::{invalid, refusal};
 use super::cells::Cells;
 use super::gate::is_open_to_all;
-use super::journal::{check, describe, meant};
+use super::journal::describe;
 use super::replicas::ReplicaBoard;
+use super::request::{check, meant};
 use crate::catalog::{member_to, seed_from};
 use crate::raft::{Node, Standing};
 use crate::segment::DiskTally;

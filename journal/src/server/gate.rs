@@ -3,9 +3,9 @@
 //! Without TLS every request is allowed. With TLS no request passes unless the caller's role covers it. The gate can't see which journal a
 //! request names, so the services check that through [`Access`].
 
-use super::journal::meant;
 use super::meter::Meter;
 use super::quota::{Peer, Quotas};
+use super::request::meant;
 use crate::budget::{Account, Budget, Exhausted};
 use crate::raft::NodeConfig;
 use futures_util::TryFutureExt;

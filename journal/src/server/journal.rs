@@ -1,30 +1,27 @@
 //! `redoubt.v1.Journal`: the calls of writers and readers.
 
-use super::answer::{self, invalid, not_proposed, refusal, refused, tail_refused};
+use super::answer::{self, invalid, not_proposed, refusal, refused, tail_refused, unexpected};
 use super::base::{self, DIFFERING_MAX};
 use super::cells::Cells;
 use super::gate::Access;
 use super::replicas::ReplicaBoard;
+use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check, within};
 use super::watching;
 use crate::append::{AppendEntry, Command, Session, Verdict};
-use crate::raft::{Node, ProposeError};
+use crate::raft::Node;
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, run_id, v1};
-use redoubt_types::{JournalName, Offset, WallTime};
+use redoubt_types::{Offset, WallTime};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use v1::Reason;
 
-/// The maximum length of a name.
-pub(super) const NAME_BYTES_MAX: usize = 128;
 /// The maximum number of replicas in one report. It exceeds a replay's limit of connections.
 const REPLICAS_MAX: usize = 1024;
 /// The maximum number of warnings in one replay's report, and the maximum length of each.
 const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 1024;
-/// The maximum length of a replica's address: a host name, a port and brackets.
-pub(super) const ADDRESS_BYTES_MAX: usize = 300;
 
 pub(super) struct JournalService {
     pub(super) node: Arc<Node>,
@@ -104,78 +101,6 @@ impl JournalService {
         };
         result.await.err()
     }
-}
-
-/// Returns the journal that a request's field names. An empty field means `default`.
-pub(super) fn meant(journal: &str) -> &str {
-    if journal.is_empty() {
-        JournalName::DEFAULT
-    } else {
-        journal
-    }
-}
-
-/// Refuses a request that names another cluster or journal.
-pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
-    if meant(journal) != node.journal().as_str() {
-        return Err(another_journal(node, meant(journal)));
-    }
-    let ours = node.identity().cluster.as_ref().map(|c| c.cluster.to_string());
-    match ours {
-        None if !node.journal().is_default() => Err(refusal(
-            Reason::NotReady,
-            "this node is not a member of the journal yet",
-        )),
-        None => Err(not_proposed(ProposeError::NotBootstrapped)),
-        Some(ours) if !cluster.is_empty() && cluster != ours => {
-            let message = format!("the request is for cluster {cluster:?}, this node is of {ours}");
-            Err(refusal(Reason::WrongCluster, message))
-        }
-        Some(_) => Ok(()),
-    }
-}
-
-/// Builds the refusal for a request for `journal` that reached another journal. A cell stops when its journal is reported as unknown, so a
-/// node that may only be lagging must not report that.
-fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
-    let (ours, catalog) = (node.journal().as_str(), node.state().catalog.clone());
-    let is_listed = catalog
-        .journals()
-        .values()
-        .any(|entry| entry.name.as_str() == journal);
-    let why = match node.role() {
-        _ if !node.journal().is_default() => {
-            format!("this stream is for the journal {ours:?}, not {journal:?}")
-        }
-        "not bootstrapped" => return not_proposed(ProposeError::NotBootstrapped),
-        role if role == "learner" || is_listed => {
-            return refusal(
-                Reason::NotReady,
-                format!("this node has no copy of the journal {journal:?} yet"),
-            );
-        }
-        _ if catalog.journals().is_empty() => format!("there is no journal {journal:?}, only {ours:?}"),
-        _ => format!("there is no journal {journal:?}: see redoubt journal list"),
-    };
-    refusal(Reason::UnknownJournal, why)
-}
-
-pub(super) fn unexpected(verdict: &Verdict) -> v1::Refusal {
-    match verdict {
-        Verdict::Refused(r) => refused(r),
-        other => refusal(Reason::NotReady, format!("the log answered {other:?}")),
-    }
-}
-
-/// Refuses a text that is longer than `bytes_max`.
-pub(super) fn within(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
-    if text.len() > bytes_max {
-        return Err(InvalidField::new(
-            field,
-            format!("is longer than {bytes_max} bytes"),
-        ));
-    }
-    Ok(())
 }
 
 fn session_of(s: Option<&v1::Session>) -> Result<Command, InvalidField> {

@@ -44,7 +44,7 @@ pub(super) fn of_this_node(host: &Host, default: &Node) -> v1::ListJournalsRespo
 }
 
 fn copy(node: &Node) -> v1::JournalCopy {
-    let group = node.group();
+    let group = node.consensus.group();
     let state = node.state();
     let writer = state.admission.writer();
     let remaining = writer

@@ -18,12 +18,12 @@ mod port;
 mod quota;
 mod readiness;
 mod replicas;
+mod request;
 mod route;
 mod standard;
 mod watching;
 mod writer;
 
-pub(crate) use channel::channel;
 pub use quota::ConnectionLimits;
 
 use crate::raft::{CopyConfig, NodeConfig, NodeError};

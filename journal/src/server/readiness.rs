@@ -60,8 +60,8 @@ impl Readiness {
 
     async fn check(&self) -> Result<(), String> {
         let default = open(&self.host.default)?;
-        default.node.check_caught_up().await?;
-        if !default.node.hears_leader() {
+        default.node.reads.check_caught_up().await?;
+        if !default.node.consensus.hears_leader() {
             return Err("the leader does not reach this node".to_owned());
         }
         // The catalog is current now. It may list journals of which this node has no copy yet.
@@ -101,7 +101,7 @@ impl Readiness {
         if copy.node.identity().cluster.is_none() {
             return Err("this node's copy is no member yet".to_owned());
         }
-        copy.node.check_caught_up().await?;
+        copy.node.reads.check_caught_up().await?;
         self.passed().insert(number, this);
         Ok(())
     }

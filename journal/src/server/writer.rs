@@ -1,7 +1,8 @@
 //! The leader's part in granting the writer's lease. The log makes the final decision on whether it is free.
 
-use super::answer::{self, invalid, not_proposed, refusal};
-use super::journal::{ADDRESS_BYTES_MAX, JournalService, NAME_BYTES_MAX, unexpected, within};
+use super::answer::{self, invalid, not_proposed, refusal, unexpected};
+use super::journal::JournalService;
+use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, within};
 use crate::append::{Acquire, Command, LeaseDecision, Verdict, WriterState};
 use crate::raft::JournalState;
 use redoubt_proto::{InvalidField, holder, lineage_to, v1};

@@ -1,11 +1,13 @@
 //! Records each member's address, and when a leader was last heard.
 
-use super::LOST_AFTER;
 use crate::raft::types::{Membership, Peer};
 use redoubt_types::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+/// How long a node hears no leader before it asks the others for their addresses. An election takes less.
+pub(super) const LOST_AFTER: Duration = Duration::from_secs(5);
 /// The maximum number of removed members' names that are kept. They let a repeated removal report success.
 const GONE_MAX: usize = 64;
 

@@ -255,7 +255,7 @@ impl World {
             world.writes = writes;
             next.push(world);
         };
-        // As in `Node::leading`, the leader must have applied an entry of its own term.
+        // As in `Consensus::leading`, the leader must have applied an entry of its own term.
         let settled = committed
             .checked_sub(1)
             .is_some_and(|last| node.log[last].0 == node.term);

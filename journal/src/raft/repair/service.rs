@@ -1,9 +1,8 @@
 //! Serves peers while a node repairs its log.
 
-use super::{Others, fetched, lock};
+use super::{Others, fetch_refused, fetched, lock};
 use crate::raft::addresses::Caller;
-use crate::raft::network::meant_for;
-use crate::raft::service::fetch_refused;
+use crate::raft::envelope::meant_for;
 use crate::segment::Salvage;
 use futures_util::stream::BoxStream;
 use redoubt_proto::v1;

@@ -31,13 +31,13 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
         slots.rotate_left(first);
         for slot in slots {
             let Ok(copy) = slot.open() else { continue };
-            copy.node.beat(&mut elections_left, |address, beat| {
+            copy.node.heartbeats.beat(&mut elections_left, |address, beat| {
                 beats.entry(address).or_default().push(beat)
             });
             if handover.is_none()
-                && let Some(to) = copy.node.better_leader()
+                && let Some(to) = copy.node.heartbeats.better_leader()
             {
-                let moving = async move { copy.node.hand_over_to(to).await };
+                let moving = async move { copy.node.transfer.hand_over_to(to).await };
                 handover = Some(host.env.spawn(moving.instrument(slot.span.clone())));
             }
         }
@@ -57,7 +57,7 @@ pub(in crate::server) async fn hand_over_all(host: &Host) {
     let slots = std::iter::once(host.default.clone()).chain(host.named());
     let handovers = stream::iter(slots).for_each_concurrent(ELECTIONS_PER_BEAT, |slot| async move {
         if let Ok(copy) = slot.open() {
-            copy.node.hand_over().instrument(slot.span.clone()).await;
+            copy.node.transfer.hand_over().instrument(slot.span.clone()).await;
         }
     });
     let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
@@ -73,14 +73,23 @@ async fn send(host: Arc<Host>, address: String, groups: Vec<GroupBeat>) {
     };
     for (beat, echo) in groups.iter().zip(answer.into_inner().groups) {
         if let Some(Ok(copy)) = host.numbered(beat.number).map(|slot| slot.open()) {
-            copy.node.echoed(beat.to_node, echo);
+            copy.node.heartbeats.echoed(beat.to_node, echo);
         }
     }
 }
 
 /// Responds to another node's group heartbeat.
 pub(in crate::server) fn answer(host: &Host, request: &BeatRequest) -> BeatResponse {
-    let echo = |beat: &GroupBeat| Some(host.numbered(beat.number)?.open().ok()?.node.echo(beat));
+    let echo = |beat: &GroupBeat| {
+        Some(
+            host.numbered(beat.number)?
+                .open()
+                .ok()?
+                .node
+                .heartbeats
+                .echo(beat),
+        )
+    };
     BeatResponse {
         groups: request
             .groups

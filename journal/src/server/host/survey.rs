@@ -63,6 +63,7 @@ impl Host {
             node.confirm().await.ok()?;
             let catalog = node.state().catalog.clone();
             let asked = node
+                .consensus
                 .settled_voters()?
                 .into_iter()
                 .map(|member| self.ask(&node, member));
@@ -92,7 +93,7 @@ impl Host {
     pub(in crate::server) fn latest_survey(&self) -> Option<Arc<Survey>> {
         let (survey, copy) = (self.surveys.latest.borrow().clone()?, self.default.open().ok()?);
         copy.node.leads().ok()?;
-        let voters = copy.node.settled_voters()?;
+        let voters = copy.node.consensus.settled_voters()?;
         voters
             .iter()
             .eq(survey.voters.iter().map(|voter| &voter.member))

@@ -5,8 +5,7 @@
 //!
 //! Only a refused connection shows that a node is down. A silent node may be serving beyond a partition.
 
-use crate::raft::Node;
-use crate::server::channel;
+use crate::raft::{Node, channel};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_proto::v1::IdentifyRequest;
@@ -33,7 +32,7 @@ pub(super) async fn are_others_down(node: &Node) -> bool {
         let peers = config.peers.iter().filter(|peer| **peer != config.address);
         peers.cloned().collect()
     } else {
-        let voters = node.settled_voters().unwrap_or_default();
+        let voters = node.consensus.settled_voters().unwrap_or_default();
         if voters.iter().all(|voter| voter.node != me) {
             return false;
         }

@@ -2,7 +2,7 @@
 
 use super::{Answer, Router};
 use crate::server::gate::Access;
-use crate::server::journal::check;
+use crate::server::request::check;
 use redoubt_proto::v1;
 use redoubt_proto::v1::audit_server::Audit;
 use tonic::{Request, Response};

@@ -6,8 +6,8 @@ use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::raft::{Node, said};
 use crate::server::answer::{invalid, not_proposed, refusal};
 use crate::server::gate::Access;
-use crate::server::journal::{check, meant};
 use crate::server::listing;
+use crate::server::request::{check, meant};
 use futures_util::future::try_join_all;
 use redoubt_proto::v1::catalog_server::Catalog;
 use redoubt_proto::v1::{self, Reason, Refusal};
@@ -236,7 +236,7 @@ impl Catalog for Router {
         };
         list.journals.retain(|journal| access.covers(&journal.name));
         if node.leads().is_ok() {
-            let (survey, is_settled) = (host.latest_survey(), node.settled_voters().is_some());
+            let (survey, is_settled) = (host.latest_survey(), node.consensus.settled_voters().is_some());
             for journal in &mut list.journals {
                 let note = match &survey {
                     _ if !is_settled => Some("the voters of default are changing".to_owned()),

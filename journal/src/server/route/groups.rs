@@ -54,6 +54,7 @@ impl Groups for Router {
         let copy = slot.open()?;
         let (note, done) = match copy
             .node
+            .member_changes
             .align(envelope.as_ref(), voters)
             .instrument(slot.span.clone())
             .await

@@ -47,7 +47,7 @@ impl Journal for Router {
             };
             access.to_journal(journal)?;
             let copy = host.called(journal).open()?;
-            Ok(copy.while_open(base::put(&copy, first, parts)))
+            Ok(copy.while_open(base::put(&copy.node, copy.closed(), first, parts)))
         };
         Ok(Response::new(answers.try_flatten_stream().boxed()))
     }

@@ -49,6 +49,7 @@ impl Router {
     /// Returns the reason why the voter `old` can't leave `default` yet, if any.
     async fn must_stay(&self, default: &Node, old: &str, new: Option<&SeedMember>) -> Option<String> {
         let mut voters = default
+            .consensus
             .settled_voters()?
             .into_iter()
             .filter(|voter| new.is_none_or(|new| new.node != voter.node));

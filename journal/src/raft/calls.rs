@@ -1,0 +1,72 @@
+//! Makes the calls to peers that openraft does not make itself.
+
+use super::consensus::Consensus;
+use super::envelope::{envelope, said};
+use super::peers::Peers;
+use super::types::{Peer, Vote, vote_from_wire};
+use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{Base, NodeId};
+use std::sync::Arc;
+
+/// Calls the other members in this copy's name.
+#[derive(Clone)]
+pub(super) struct Transport {
+    pub(super) env: Env,
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) peers: Peers,
+}
+
+impl Transport {
+    pub(super) fn envelope_to(&self, node: u64) -> Option<v1::RaftEnvelope> {
+        let identity = self.consensus.identity();
+        let seed = identity.cluster.as_ref()?;
+        Some(envelope(seed.cluster, identity.node, node))
+    }
+
+    /// Asks a peer for its current vote.
+    pub(super) async fn vote_of(&self, id: u64, peer: &Peer) -> (u64, Result<Vote, String>) {
+        let request = v1::RaftCurrentVoteRequest {
+            envelope: self.envelope_to(id),
+        };
+        let answer = match self
+            .peers
+            .at(&self.consensus.address_of(id, peer))
+            .current_vote(request)
+            .await
+        {
+            Ok(answer) => answer.into_inner(),
+            Err(status) => return (id, Err(format!("({}: {})", peer.name, said(&status)))),
+        };
+        let vote = answer.vote.as_ref().map(vote_from_wire);
+        let refused = || {
+            format!(
+                "({}: {})",
+                peer.name,
+                answer.refused.unwrap_or_else(|| "its answer is empty".into())
+            )
+        };
+        (id, vote.ok_or_else(refused))
+    }
+
+    pub(super) async fn ask_for_base(
+        &self,
+        id: NodeId,
+        address: &str,
+        base: &Base,
+        adopts: bool,
+    ) -> Result<(), String> {
+        let request = v1::RaftHoldsBaseRequest {
+            envelope: self.envelope_to(id.get()),
+            base: Some(redoubt_proto::base(base)),
+            adopts,
+        };
+        let mut peer = self.peers.at(address);
+        match self.env.timeout(RPC_DEADLINE, peer.holds_base(request)).await {
+            Ok(Ok(answer)) => answer.into_inner().refused.map_or(Ok(()), Err),
+            Ok(Err(status)) => Err(said(&status)),
+            Err(elapsed) => Err(elapsed.to_string()),
+        }
+    }
+}

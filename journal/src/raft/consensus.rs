@@ -1,0 +1,206 @@
+//! Holds a copy's identity, its state machine and its handle of Raft, and answers questions about them. The copy's jobs share this state.
+
+use super::addresses::book::{Addresses, Book};
+use super::config::ProposeError;
+use super::envelope::meant_for;
+use super::machine::{JournalState, Machine, Progress};
+use super::types::{Peer, TypeConfig, membership_to_wire};
+use crate::segment::{Identity, SeedMember};
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::ForwardToLeader;
+use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_types::NodeId;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
+
+/// One copy's part in its journal's Raft group.
+pub(crate) struct Consensus {
+    pub(super) env: Env,
+    pub(super) machine: Machine,
+    /// The journal's number in the catalog.
+    pub(super) number: u64,
+    /// A random number that identifies this run of the node.
+    pub(super) life: u64,
+    pub(super) identity: Mutex<Identity>,
+    /// The members' current addresses.
+    pub(super) addresses: Addresses,
+    /// `None` until the copy belongs to a cluster.
+    pub(super) raft: watch::Sender<Option<Raft>>,
+}
+
+impl Consensus {
+    /// Its identity.
+    pub(super) fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the journal's state on this node. Never hold the guard across an await.
+    pub(super) fn state(&self) -> MutexGuard<'_, JournalState> {
+        self.machine.state()
+    }
+
+    /// Subscribes to the changes of the tail and the lineage on this node.
+    pub(super) fn progress(&self) -> watch::Receiver<Progress> {
+        self.machine.progress()
+    }
+
+    /// Locks the table of the members' current addresses.
+    pub(super) fn book(&self) -> MutexGuard<'_, Book> {
+        self.addresses.book()
+    }
+
+    /// Returns a member's current address.
+    pub(super) fn address_of(&self, id: u64, peer: &Peer) -> String {
+        self.book().of(id, &peer.address)
+    }
+
+    pub(super) fn raft(&self) -> Result<Raft, ProposeError> {
+        self.raft.borrow().clone().ok_or(ProposeError::NotBootstrapped)
+    }
+
+    /// Returns Raft if a peer's request names this cluster and this node id.
+    pub(super) fn meant_for_us(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
+        {
+            let identity = self.identity();
+            let cluster = identity
+                .cluster
+                .as_ref()
+                .map(|c| c.cluster.to_string())
+                .unwrap_or_default();
+            meant_for(envelope, &cluster, identity.node)?;
+        }
+        self.raft().map_err(|e| e.to_string())
+    }
+
+    /// `host:port` of the leader, if this node knows of one.
+    pub(super) fn leader(&self) -> Option<String> {
+        let raft = self.raft().ok()?;
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let id = metrics.current_leader?;
+        let leader = metrics.membership_config.membership().get_node(&id)?;
+        Some(self.address_of(id, leader))
+    }
+
+    /// Returns `leader`, `follower`, `candidate`, `learner`, `stopped` or `not bootstrapped`.
+    pub(super) fn role(&self) -> &'static str {
+        let Ok(raft) = self.raft() else {
+            return "not bootstrapped";
+        };
+        match raft.metrics().borrow_watched().state {
+            ServerState::Leader => "leader",
+            ServerState::Follower => "follower",
+            ServerState::Candidate => "candidate",
+            ServerState::Learner => "learner",
+            ServerState::Shutdown => "stopped",
+        }
+    }
+
+    /// Returns the members by node id, with their current addresses.
+    pub(super) fn members(&self) -> Vec<(NodeId, Peer)> {
+        let Ok(raft) = self.raft() else { return Vec::new() };
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let nodes = metrics.membership_config.membership().nodes();
+        nodes
+            .filter_map(|(id, peer)| {
+                let address = self.address_of(*id, peer);
+                let name = peer.name.clone();
+                Some((NodeId::new(*id)?, Peer { name, address }))
+            })
+            .collect()
+    }
+
+    /// Returns Raft and the term, if this node leads and has applied an entry of its own term. Only then does its state include everything
+    /// that earlier leaders acknowledged, so only then may it decide on a proposal (H1).
+    pub(super) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
+        let raft = self.raft()?;
+        let term = {
+            let leader = raft.as_leader().map_err(|f| forward(&f))?;
+            leader.term()
+        };
+        if self.state().applied_term() != Some(term)
+            && !redoubt_env::planted::on("h01_leader_before_its_term")
+        {
+            return Err(ProposeError::NotReady(
+                "the leader has not applied an entry of its own term yet".into(),
+            ));
+        }
+        Ok((raft, term))
+    }
+
+    /// Whether this node leads, or a leader has reached it lately. Its own calls prove nothing: the leader may have its former address.
+    pub(crate) fn hears_leader(&self) -> bool {
+        self.role() == "leader" || self.book().is_led_since(self.env.now())
+    }
+
+    /// Returns the voters with their current addresses, or `None` while the voters are changing.
+    pub(crate) fn settled_voters(&self) -> Option<Vec<SeedMember>> {
+        let metrics = self.raft().ok()?.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let configs = membership.get_joint_config();
+        if configs.len() != 1
+            || configs
+                != metrics
+                    .committed_membership_config
+                    .membership()
+                    .get_joint_config()
+        {
+            return None;
+        }
+        let voter = |id| {
+            let peer = membership.get_node(&id)?;
+            Some(SeedMember {
+                node: NodeId::new(id)?,
+                name: peer.name.clone(),
+                address: self.address_of(id, peer),
+            })
+        };
+        membership.voter_ids().map(voter).collect()
+    }
+
+    /// Returns this copy's view of its Raft group. The other fields are left empty.
+    pub(crate) fn group(&self) -> v1::JournalCopy {
+        let node_id = self.identity().node.get();
+        let mut copy = v1::JournalCopy {
+            node_id,
+            role: self.role().to_owned(),
+            ..Default::default()
+        };
+        let Ok(raft) = self.raft() else { return copy };
+        copy.cluster_id = self
+            .identity()
+            .cluster
+            .as_ref()
+            .map(|seed| seed.cluster.to_string());
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let stored = &metrics.membership_config;
+        copy.leader = metrics.current_leader.and_then(|id| {
+            let peer = stored.membership().get_node(&id)?;
+            Some(v1::Member {
+                node_id: id,
+                name: peer.name.clone(),
+                address: self.address_of(id, peer),
+            })
+        });
+        copy.membership = Some(membership_to_wire(stored.membership()));
+        copy.membership_committed = stored.log_id() == metrics.committed_membership_config.log_id();
+        copy.term = metrics.current_term;
+        copy
+    }
+}
+
+pub(super) fn forward(f: &ForwardToLeader<TypeConfig>) -> ProposeError {
+    match &f.leader_node {
+        Some(peer) => ProposeError::NotLeader {
+            leader: Some(peer.address.clone()),
+        },
+        None => ProposeError::NotReady(f.to_string()),
+    }
+}

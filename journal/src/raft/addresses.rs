@@ -360,11 +360,7 @@ impl AddressKeeper {
     /// Whether another member can reach this node at its announced address. A leader can't check that alone. If only it could reach the
     /// address, the cluster would lose this node at the next leader change.
     async fn is_found(&self, caller: &Caller) -> bool {
-        let others = self
-            .consensus
-            .members()
-            .into_iter()
-            .filter(|(id, _)| *id != caller.me);
+        let others = self.consensus.other_members();
         let called = others.map(|(id, peer)| async move {
             let address = self.consensus.address_of(id.get(), &peer);
             let met = caller.call(&self.peers, Some(id.get()), &address, true).await;
@@ -386,11 +382,7 @@ impl AddressKeeper {
 
     /// Announces this node's address to all other members and to `--peers`, and learns their addresses.
     async fn call_all(&self, caller: &Caller, moved: bool, looks: &mut Looks) {
-        let members = self
-            .consensus
-            .members()
-            .into_iter()
-            .filter(|(id, _)| *id != caller.me);
+        let members = self.consensus.other_members();
         let members = members.map(|(id, peer)| (Some(id.get()), peer.name, peer.address));
         let named = self.config.peers.iter().filter(|at| **at != caller.address);
         let named = named.map(|at| (None, at.clone(), at.clone()));

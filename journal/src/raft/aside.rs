@@ -15,7 +15,6 @@ use crate::segment::{Rot, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
-use redoubt_types::limits::RPC_DEADLINE;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,17 +75,9 @@ impl RepairTrigger {
             .filter(|(id, _)| **id != me)
             .map(|(id, peer)| (*id, peer.clone()))
             .collect();
-        let asked = others.iter().map(|(id, peer)| async move {
-            match self
-                .env
-                .timeout(RPC_DEADLINE, self.transport.vote_of(*id, peer))
-                .await
-            {
-                Ok((id, Ok(_))) => Ok(id),
-                Ok((_, Err(why))) => Err(why),
-                Err(elapsed) => Err(format!("({}: {elapsed})", peer.name)),
-            }
-        });
+        let asked = others
+            .iter()
+            .map(|(id, peer)| async move { self.transport.check_responds(*id, peer).await.map(|()| *id) });
         let answers = join_all(asked).await;
         let there: BTreeSet<u64> = answers.iter().filter_map(|a| a.as_ref().ok().copied()).collect();
         let configs = membership.membership().get_joint_config();

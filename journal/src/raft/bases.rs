@@ -258,12 +258,8 @@ impl Compaction {
         let asked = peers.iter().filter(|(id, _)| *id != me).map(|(id, peer)| {
             let base = &base;
             async move {
-                (
-                    id.get(),
-                    self.transport
-                        .ask_for_base(*id, &peer.address, base, adopts)
-                        .await,
-                )
+                let vouched = self.transport.ask_for_base(*id, &peer.address, base, adopts);
+                (id.get(), vouched.await)
             }
         });
         let mut answers: Vec<(u64, Result<(), String>)> = join_all(asked).await;

@@ -50,6 +50,15 @@ impl Transport {
         (id, vote.ok_or_else(refused))
     }
 
+    /// Checks that a peer responds in time. The error names the peer and the cause.
+    pub(super) async fn check_responds(&self, id: u64, peer: &Peer) -> Result<(), String> {
+        match self.env.timeout(RPC_DEADLINE, self.vote_of(id, peer)).await {
+            Ok((_, vote)) => vote.map(drop),
+            Err(elapsed) => Err(format!("({}: {elapsed})", peer.name)),
+        }
+    }
+
+    /// Asks a peer to vouch for `base`. With `adopts`, the peer checks only that it holds the base.
     pub(super) async fn ask_for_base(
         &self,
         id: NodeId,

@@ -115,6 +115,12 @@ impl Consensus {
             .collect()
     }
 
+    /// Returns the members except this node.
+    pub(super) fn other_members(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
+        let me = self.identity().node;
+        self.members().into_iter().filter(move |(id, _)| *id != me)
+    }
+
     /// Returns Raft and the term, if this node leads and has applied an entry of its own term. Only then does its state include everything
     /// that earlier leaders acknowledged, so only then may it decide on a proposal (H1).
     pub(super) fn leading(&self) -> Result<(Raft, u64), ProposeError> {

@@ -45,12 +45,7 @@ pub(super) struct BaseFetcher {
 
 impl BaseFetcher {
     fn sources(&self) -> impl Iterator<Item = Source<'_>> {
-        let me = self.consensus.identity().node;
-        let others = self
-            .consensus
-            .members()
-            .into_iter()
-            .filter(move |(id, _)| *id != me);
+        let others = self.consensus.other_members();
         let archive = self.archive.iter().map(Source::Archive);
         archive.chain(others.map(|(_, peer)| Source::Node(peer)))
     }

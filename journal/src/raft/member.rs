@@ -37,7 +37,6 @@ use plan::{Roll, Step, next_step};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_types::NodeId;
-use redoubt_types::limits::RPC_DEADLINE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -253,20 +252,11 @@ impl MemberChanges {
 
     /// Returns the `voters` that do not respond, each with the reason.
     async fn silent_among(&self, voters: &BTreeSet<u64>) -> BTreeMap<u64, String> {
-        let me = self.consensus.identity().node;
-        let members = self.consensus.members().into_iter();
-        let others = members.filter(|(id, _)| *id != me && voters.contains(&id.get()));
+        let members = self.consensus.other_members();
+        let others = members.filter(|(id, _)| voters.contains(&id.get()));
         let asked = others.map(|(id, peer)| async move {
-            let id = id.get();
-            match self
-                .env
-                .timeout(RPC_DEADLINE, self.transport.vote_of(id, &peer))
-                .await
-            {
-                Ok((_, Ok(_))) => None,
-                Ok((_, Err(why))) => Some((id, why)),
-                Err(elapsed) => Some((id, format!("({}: {elapsed})", peer.name))),
-            }
+            let why = self.transport.check_responds(id.get(), &peer).await.err()?;
+            Some((id.get(), why))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

@@ -335,13 +335,10 @@ impl Node {
             progress: self.progress(),
         };
         let unfinished = Unfinished(&self.start_cut);
-        let store = LogStore::new(
-            self.storage.clone(),
-            &self.recovered,
-            self.consensus.machine.clone(),
-        );
+        let machine = &self.consensus.machine;
+        let store = LogStore::new(self.storage.clone(), &self.recovered, machine.clone());
         let config = Arc::new(raft_config(&seed.cluster.to_string(), self.is_named).map_err(|e| fatal(&e))?);
-        let raft = Raft::new(me.get(), config, network, store, self.consensus.machine.clone())
+        let raft = Raft::new(me.get(), config, network, store, machine.clone())
             .await
             .map_err(|e| fatal(&e))?;
         if seed.members.is_empty() {
@@ -372,12 +369,7 @@ impl Node {
             cluster: seed.cluster,
             replid: seed.replid,
         });
-        let keeper = propose_genesis(
-            self.env.clone(),
-            raft.clone(),
-            self.consensus.machine.clone(),
-            genesis,
-        );
+        let keeper = propose_genesis(self.env.clone(), raft.clone(), machine.clone(), genesis);
         *self.genesis.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.env.spawn(keeper));
         self.consensus.raft.send_replace(Some(raft));
         std::mem::forget(unfinished);

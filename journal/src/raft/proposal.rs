@@ -59,10 +59,8 @@ impl Proposer {
         let (raft, term) = self.consensus.leading()?;
         self.space.admits_command(command, &raft, term)?;
         if let Command::Append(entry) = command {
-            self.space
-                .quota
-                .usage()
-                .add(entry.payload.len() as u64, self.env.now());
+            let bytes = entry.payload.len() as u64;
+            self.space.quota.usage().add(bytes, self.env.now());
         }
         let (responder, verdict) = ProgressResponder::complete_only();
         let enqueued = raft

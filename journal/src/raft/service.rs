@@ -277,10 +277,8 @@ impl Raft for RaftService {
         request: Request<v1::RaftCurrentVoteRequest>,
     ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
         let result = async {
-            let raft = self
-                .node
-                .consensus
-                .meant_for_us(request.into_inner().envelope.as_ref())?;
+            let envelope = request.into_inner().envelope;
+            let raft = self.node.consensus.meant_for_us(envelope.as_ref())?;
             of_core(&raft, |state| *state.vote_ref()).await
         };
         let (vote, refused) = match result.await {

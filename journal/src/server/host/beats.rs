@@ -81,14 +81,8 @@ async fn send(host: Arc<Host>, address: String, groups: Vec<GroupBeat>) {
 /// Responds to another node's group heartbeat.
 pub(in crate::server) fn answer(host: &Host, request: &BeatRequest) -> BeatResponse {
     let echo = |beat: &GroupBeat| {
-        Some(
-            host.numbered(beat.number)?
-                .open()
-                .ok()?
-                .node
-                .heartbeats
-                .echo(beat),
-        )
+        let copy = host.numbered(beat.number)?.open().ok()?;
+        Some(copy.node.heartbeats.echo(beat))
     };
     BeatResponse {
         groups: request

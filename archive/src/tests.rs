@@ -16,8 +16,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, Stream};
 use redoubt_client::{Client, ClientConfig, TailError, TailEvent, TailedEntry};
 use redoubt_env::Env;
-use redoubt_rdb::RdbReader;
-use redoubt_resp::psync::empty_rdb;
+use redoubt_rdb::{RdbReader, empty_rdb};
 use redoubt_types::{
     Base, BaseChecksum, BaseName, Chain, ClusterId, Db, Epoch, HolderId, JournalName, Lineage, Offset,
     ReplId, Txid, WallTime,

@@ -10,14 +10,13 @@ use crate::format::Stretch;
 use crate::span::{Gap, Place};
 use crate::store::{ArchiveError, Shelf};
 use futures_util::StreamExt;
-use redoubt_env::Env;
+use redoubt_env::{Env, RateLimit};
 use redoubt_proto::v1;
 use redoubt_rdb::RdbReader;
 use redoubt_resp::stream::StreamScanner;
-use redoubt_types::{Base, BaseChecksum, BootTime, Chain, Offset, payload_crc};
+use redoubt_types::{Base, BaseChecksum, Chain, Offset, payload_crc};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 /// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,8 +50,7 @@ pub async fn verify(
     let mut check = Check {
         pace: Pace {
             env: env.clone(),
-            begun: env.now(),
-            rate,
+            limit: RateLimit::new(rate, env.now()),
             told,
         },
         shelf: shelf.clone(),
@@ -309,8 +307,7 @@ fn continues<'a>(
 /// Limits the read rate and reports progress.
 struct Pace<F> {
     env: Env,
-    begun: BootTime,
-    rate: Option<NonZeroU64>,
+    limit: RateLimit,
     told: F,
 }
 
@@ -318,12 +315,9 @@ impl<F: FnMut(u64)> Pace<F> {
     /// Reports `bytes` as the total read, and waits until the rate allows that total.
     async fn keep(&mut self, bytes: u64) {
         (self.told)(bytes);
-        if let Some(rate) = self.rate {
-            let due = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
-            let early = due.saturating_sub(self.env.now().since(self.begun));
-            if !early.is_zero() {
-                self.env.sleep(early).await;
-            }
+        let early = self.limit.delay_for_total(bytes, self.env.now());
+        if !early.is_zero() {
+            self.env.sleep(early).await;
         }
     }
 }

@@ -117,13 +117,8 @@ fn subject(role: Role, name: &str, days: u32) -> Subject {
 
 /// Opens or creates the CA in `dir`. Also returns whether it is new.
 fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
-    let read = |name: &str| plain_files::read(env.files().as_ref(), &dir.join(name));
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let (own, is_new) = match (read(CA), read(CA_KEY)) {
-        (Ok(cert), Ok(key)) => {
-            let (cert, key) = (text(cert), text(key));
-            (Pem { cert, key }, false)
-        }
+    let (own, is_new) = match (read_text(env, &dir.join(CA)), read_text(env, &dir.join(CA_KEY))) {
+        (Ok(cert), Ok(key)) => (Pem { cert, key }, false),
         (Err(a), Err(b)) if [a.kind(), b.kind()] == [io::ErrorKind::NotFound; 2] => {
             // Each CA has a unique name, so a peer can report that a certificate comes from another CA.
             let name = format!("Redoubt cluster {:08x}", env.random_nonzero() as u32);
@@ -136,17 +131,8 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
             (new, true)
         }
         // Never replace the CA while one of its two files exists. That would invalidate all certificates that it has signed.
-        (cert, key) => {
-            let (name, error) = match (cert, key) {
-                (Err(error), _) => (CA, error),
-                (_, Err(error)) => (CA_KEY, error),
-                _ => return Err(Failure::failed("the authority's files changed meanwhile")),
-            };
-            return Err(Failure::io(
-                format_args!("read {}", dir.join(name).display()),
-                &error,
-            ));
-        }
+        (Err(error), _) => return Err(unreadable(&dir.join(CA), &error)),
+        (_, Err(error)) => return Err(unreadable(&dir.join(CA_KEY), &error)),
     };
     let authority = Authority::open(&own).map_err(|e| unusable(dir, &e))?;
     Ok((authority, is_new))
@@ -192,9 +178,16 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
 }
 
 fn read(env: &Env, path: &Path) -> Result<String, Failure> {
-    let bytes = plain_files::read(env.files().as_ref(), path);
-    let bytes = bytes.map_err(|e| Failure::io(format_args!("read {}", path.display()), &e))?;
+    read_text(env, path).map_err(|e| unreadable(path, &e))
+}
+
+fn read_text(env: &Env, path: &Path) -> io::Result<String> {
+    let bytes = plain_files::read(env.files().as_ref(), path)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
+    Failure::io(format_args!("read {}", path.display()), error)
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {

@@ -1,11 +1,9 @@
 //! Sends a single command to a RESP server, for health checks and simple control.
 
-use bytes::BytesMut;
 use redoubt_env::Env;
-use redoubt_resp::reply::{Value, parse_frame};
-use redoubt_resp::stream::encode_command;
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::{Connection, Error};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The maximum size of a reply. INFO has a few KB.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
@@ -28,33 +26,20 @@ pub(crate) async fn ask(
 }
 
 async fn ask_unbounded(env: &Env, address: &str, command: &[&str]) -> Result<Value, String> {
-    let mut conn = env
+    let conn = env
         .net()
         .connect(address)
         .await
         .map_err(|e| format!("can't connect to {address}: {e}"))?;
-    let mut question = BytesMut::new();
-    let args: Vec<_> = command.iter().map(|a| a.as_bytes()).collect();
-    encode_command(&args, &mut question);
-    let gone = |e: std::io::Error| format!("the connection to {address} broke: {e}");
-    conn.write_all(&question).await.map_err(gone)?;
-    let mut answer = BytesMut::new();
-    loop {
-        match parse_frame(&answer) {
-            Ok(Some((value, _))) => {
-                return match value.as_error() {
-                    Some(error) => Err(format!("{address} answers {error}")),
-                    None => Ok(value),
-                };
-            }
-            Ok(None) if answer.len() > ANSWER_BYTES_MAX => {
-                return Err(format!("{address} answers more than it was asked for"));
-            }
-            Ok(None) => {}
-            Err(e) => return Err(format!("{address} speaks no RESP: {e}")),
-        }
-        if conn.read_buf(&mut answer).await.map_err(gone)? == 0 {
-            return Err(format!("{address} closed the connection"));
-        }
+    let mut server = Connection::new(conn, 0).with_reply_limit(ANSWER_BYTES_MAX);
+    let reply = server.call(command).await.map_err(|error| match error {
+        Error::Io(e) => format!("the connection to {address} broke: {e}"),
+        Error::Closed => format!("{address} closed the connection"),
+        Error::TooLong => format!("{address} answers more than it was asked for"),
+        e => format!("{address} speaks no RESP: {e}"),
+    })?;
+    match reply.as_error() {
+        Some(error) => Err(format!("{address} answers {error}")),
+        None => Ok(reply),
     }
 }

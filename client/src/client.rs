@@ -3,7 +3,7 @@
 use crate::append::{AppendStart, Appender};
 use crate::convert;
 use crate::error::ClientError;
-use crate::health::{Next, Want};
+use crate::health::{Hunt, Next, Want};
 use crate::nodes::{Fault, Nodes};
 use crate::nouns::{CheckFound, Description, Member, NodeIdentity, NodeStatus};
 use crate::printable::printable;
@@ -176,14 +176,7 @@ impl Client {
         let until = self.inner.env.now().plus(deadline);
         let mut verdicts = Verdicts::new(nodes.len());
         let mut hunt = nodes.hunt(Want::Leader);
-        while let Some(left) = self.left(until) {
-            let node = match nodes.next(&mut hunt) {
-                Next::Node(node) => node,
-                Next::Pause(pause) => {
-                    self.inner.env.sleep(pause.min(left)).await;
-                    continue;
-                }
-            };
+        while let Some((node, left)) = self.next_node(&mut hunt, until).await {
             match self.describe_at(node, true, left.min(RPC_DEADLINE)).await {
                 Ok(Answered::Done(found)) => {
                     self.note_leader(node, &found);
@@ -357,6 +350,17 @@ impl Client {
     pub(crate) fn left(&self, until: BootTime) -> Option<Duration> {
         let left = until.since(self.inner.env.now());
         (!left.is_zero()).then_some(left)
+    }
+
+    /// Returns the next node to ask and the time that is left, or `None` once `until` has passed. Pauses after each round of the nodes.
+    pub(crate) async fn next_node(&self, hunt: &mut Hunt, until: BootTime) -> Option<(usize, Duration)> {
+        loop {
+            let left = self.left(until)?;
+            match self.inner.nodes.next(hunt) {
+                Next::Node(node) => return Some((node, left)),
+                Next::Pause(pause) => self.inner.env.sleep(pause.min(left)).await,
+            }
+        }
     }
 
     pub(crate) async fn identify_at(

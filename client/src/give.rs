@@ -3,8 +3,8 @@
 use crate::base::Chunks;
 use crate::client::Client;
 use bytes::{Bytes, BytesMut};
-use redoubt_env::Env;
 use redoubt_env::files::Mode;
+use redoubt_env::{Env, RateLimit};
 use redoubt_types::Base;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::io;
@@ -96,9 +96,9 @@ impl Client {
 fn open(env: &Env, path: PathBuf, from: u64, rate: Option<NonZeroU64>) -> Chunks {
     let (chunks, out) = mpsc::channel(AHEAD);
     let inner = env.clone();
-    let (told, pace) = (chunks.clone(), rate.map(|rate| Pace::new(env, rate)));
+    let (told, pace) = (chunks.clone(), RateLimit::new(rate, env.now()));
     let started = env.spawn_thread("fold-give", move || {
-        if let Err(e) = read(&inner, &path, from, pace.as_ref(), &chunks) {
+        if let Err(e) = read(&inner, &path, from, pace, &chunks) {
             // The receiver may be gone.
             let _unwanted = chunks.blocking_send(Err(e));
         }
@@ -113,7 +113,7 @@ fn read(
     env: &Env,
     path: &Path,
     from: u64,
-    pace: Option<&Pace>,
+    pace: RateLimit,
     out: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let file = env.files().open(path, Mode::Read)?;
@@ -133,39 +133,9 @@ fn read(
         }
         buf.truncate(len);
         at += len as u64;
-        if let Some(pace) = pace {
-            pace.wait(at - from);
-        }
+        env.block(pace.delay_for_total(at - from, env.now()));
         if out.blocking_send(Ok(buf.freeze())).is_err() {
             return Ok(());
         }
-    }
-}
-
-/// A rate limit in bytes per second.
-struct Pace {
-    env: Env,
-    begun: redoubt_types::BootTime,
-    rate: NonZeroU64,
-}
-
-impl Pace {
-    fn new(env: &Env, rate: NonZeroU64) -> Self {
-        Pace {
-            env: env.clone(),
-            begun: env.now(),
-            rate,
-        }
-    }
-
-    /// Returns how long after the start the byte `sent` may be sent.
-    fn due(&self, sent: u64) -> Duration {
-        Duration::from_secs_f64(sent as f64 / self.rate.get() as f64)
-    }
-
-    /// Blocks until the byte `sent` may be sent.
-    fn wait(&self, sent: u64) {
-        let early = self.due(sent).saturating_sub(self.env.now().since(self.begun));
-        self.env.block(early);
     }
 }

@@ -7,7 +7,7 @@
 use crate::client::{Answered, Client};
 use crate::convert;
 use crate::error::WriterError;
-use crate::health::{Next, Want};
+use crate::health::Want;
 use crate::nodes::Fault;
 use crate::nouns::{Grant, Renewed, Session};
 use crate::reason::Reason;
@@ -261,14 +261,7 @@ impl Client {
         let until = self.inner.env.now().plus(deadline);
         let mut verdicts = Verdicts::new(nodes.len());
         let mut hunt = nodes.hunt(Want::Leader);
-        while let Some(left) = self.left(until) {
-            let node = match nodes.next(&mut hunt) {
-                Next::Node(node) => node,
-                Next::Pause(pause) => {
-                    self.inner.env.sleep(pause.min(left)).await;
-                    continue;
-                }
-            };
+        while let Some((node, left)) = self.next_node(&mut hunt, until).await {
             let within = left.min(each);
             let asked = async {
                 if let Answered::Refused(refused) = self.know_cluster(node, within).await? {

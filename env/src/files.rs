@@ -220,6 +220,11 @@ pub fn without_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
+/// Returns `text` without any byte order marks at its start. Unlike [`without_bom`], it also removes repeated marks.
+pub fn trim_boms(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+}
+
 /// Reads a password from a file of one line. A byte order mark is not part of the password, but spaces are.
 ///
 /// # Errors

@@ -13,6 +13,7 @@ pub mod net;
 mod open_files;
 pub mod planted;
 pub mod ports;
+mod rate_limit;
 mod service_manager;
 pub mod sim_files;
 mod task;
@@ -20,6 +21,7 @@ mod threads;
 mod umask;
 
 pub use open_files::raise_open_files;
+pub use rate_limit::RateLimit;
 pub use service_manager::ServiceState;
 pub use task::{Elapsed, Task};
 pub use umask::close_new_files_to_others;

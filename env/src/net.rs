@@ -1,6 +1,7 @@
 //! The interface to the network. Services receive their connectors and listeners through it, for both RESP and gRPC.
 
 mod accepted;
+mod delegate;
 mod listeners;
 mod names;
 mod prepared;

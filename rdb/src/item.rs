@@ -12,6 +12,8 @@ use redoubt_types::Db;
 
 /// The buffer capacity that is kept for the next value.
 const KEPT_BYTES_MAX: usize = 1 << 20;
+/// The type byte of a string.
+pub(crate) const TYPE_STRING: u8 = 0;
 
 /// One item of an RDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,15 @@ impl KeyItem<'_> {
     /// Returns the value as `DUMP` returns it and `RESTORE` accepts it.
     pub fn dump(&self) -> Vec<u8> {
         dump(self.metadata, self.type_byte, self.value, self.version)
+    }
+
+    /// Returns the decoded value, if the value is a string without module metadata.
+    pub fn string(&self) -> Option<Vec<u8>> {
+        if self.type_byte != TYPE_STRING || !self.metadata.is_empty() {
+            return None;
+        }
+        let (mut lexer, mut input) = (Lexer::default(), Input::new(self.value));
+        Some(lexer.whole(&mut input).ok()??.to_vec())
     }
 
     /// Whether it is a hash whose fields may expire.

@@ -14,6 +14,7 @@
 //!
 //! In data-path order, the modules read the format's primitives (`lexer`, `lzf`), packed encodings (`listpack`, `ziplist`, `zipmap`,
 //! `intset`), one key's value (`value`), the whole file ([`RdbReader`], [`Summary`]), and a file that a master is sending ([`Transfer`]).
+//! The module `write` writes small files.
 //!
 //! The format follows `rdb.c` and `rdb.h` of Redis 7.4 and 8.6 and of Valkey 9.0, confirmed with files from the servers that the tests run.
 #![forbid(unsafe_code)]
@@ -37,6 +38,7 @@ mod reader;
 mod sketch;
 mod summary;
 mod transfer;
+mod write;
 
 pub use digest::{DIGEST_VERSION, Digest};
 pub use error::RdbError;
@@ -46,3 +48,4 @@ pub use reader::{RdbReader, newest, reads_files_of};
 pub use sketch::{Difference, Differing, Sketch};
 pub use summary::{KeySeen, Kind, Magic, Summary, Unread};
 pub use transfer::{Taken, Transfer, TransferError};
+pub use write::{empty_rdb, single_key_rdb, strings_rdb};

@@ -3,7 +3,7 @@
 //! It decides whether an RDB is valid. The result is the same however the input is split, and an error is permanent. It knows no value's
 //! encoding.
 
-mod parse;
+pub(crate) mod parse;
 
 use crate::digest::{Digest, Sip};
 use crate::error::{Fault, RdbError};
@@ -25,7 +25,7 @@ pub fn newest(magic: Magic) -> u32 {
 }
 
 /// Valkey's own versions begin here. Lower versions belong to Redis.
-const VALKEY_SINCE: u32 = 80;
+pub(crate) const VALKEY_SINCE: u32 = 80;
 
 /// Checks that a server's RDB version is supported, given its reply `dump` to `FUNCTION DUMP`. The version precedes the last eight bytes,
 /// even if the server has no functions.

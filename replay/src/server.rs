@@ -2,17 +2,14 @@
 
 use crate::config::{SERVER_ANSWER_BYTES_MAX, SERVER_DEADLINE};
 use crate::keyspace::keys_by_db;
-use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
-use redoubt_env::net::Conn;
 use redoubt_resp::info::{
     InfoError, ReplicationInfo, ServerInfo, parse_info, parse_replication, parse_server,
 };
-use redoubt_resp::reply::{ReplyError, Value, parse_frame};
-use redoubt_resp::stream::encode_command;
+use redoubt_resp::reply::{ReplyError, Value};
+use redoubt_resp_client::{Connection, Error};
 use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// What went wrong with the server.
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +43,7 @@ pub(crate) struct ServerState {
 /// A connection to the server.
 pub(crate) struct Server {
     env: Env,
-    conn: Box<dyn Conn>,
-    input: BytesMut,
+    conn: Connection,
 }
 
 impl Server {
@@ -58,8 +54,7 @@ impl Server {
             .map_err(|_| ServerError::Silent("a connection attempt".to_owned(), SERVER_DEADLINE))??;
         Ok(Server {
             env: env.clone(),
-            conn,
-            input: BytesMut::new(),
+            conn: Connection::new(conn, 4096).with_reply_limit(SERVER_ANSWER_BYTES_MAX),
         })
     }
 
@@ -215,27 +210,16 @@ impl Server {
     }
 
     async fn exchange(&mut self, command: &[&str]) -> Result<Value, ServerError> {
-        let mut out = BytesMut::new();
-        let args: Vec<&[u8]> = command.iter().map(|a| a.as_bytes()).collect();
-        encode_command(&args, &mut out);
-        self.conn.write_all(&out).await?;
-        loop {
-            if let Some((answer, used)) = parse_frame(&self.input)? {
-                self.input.advance(used);
-                return Ok(answer);
-            }
-            if self.input.len() > SERVER_ANSWER_BYTES_MAX {
-                let why = format!(
-                    "its answer to {} has more than {SERVER_ANSWER_BYTES_MAX} bytes",
-                    command[0]
-                );
-                return Err(ServerError::Unexpected(why));
-            }
-            self.input.reserve(4096);
-            if self.conn.read_buf(&mut self.input).await? == 0 {
-                return Err(ServerError::Closed);
-            }
-        }
+        self.conn.call(command).await.map_err(|error| match error {
+            Error::Io(error) => error.into(),
+            Error::Reply(error) => error.into(),
+            Error::Closed => ServerError::Closed,
+            Error::TooLong => ServerError::Unexpected(format!(
+                "its answer to {} has more than {SERVER_ANSWER_BYTES_MAX} bytes",
+                command[0]
+            )),
+            other => ServerError::Unexpected(other.to_string()),
+        })
     }
 }
 

@@ -7,6 +7,7 @@
 //! In data-path order, the modules cover client requests ([`request`]), server replies ([`reply`], [`info`]), server capabilities
 //! ([`fitness`]), the replication stream ([`stream`]) and the replication handshake ([`psync`]).
 
+mod compat;
 pub mod fitness;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

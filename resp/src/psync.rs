@@ -4,11 +4,11 @@
 //! every answer names the newest replid. It is pure: it knows no socket or clock, nor where the stream is stored.
 
 mod master;
-mod rdb;
 mod replica;
 
+#[allow(deprecated, reason = "the old paths stay")]
+pub use crate::compat::{crc64, empty_rdb};
 pub use master::{Ack, HandshakeError, MasterHandshake, PsyncRequest, ReplicaAcks};
-pub use rdb::{crc64, empty_rdb};
 pub use replica::{Auth, HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
 
 use crate::stream::encode_command;

@@ -6,10 +6,11 @@
 )]
 
 use bytes::{Bytes, BytesMut};
+use redoubt_rdb::empty_rdb;
 use redoubt_resp::info::{Role, parse_replication, parse_server};
 use redoubt_resp::psync::{
     HandshakeOutcome, MasterHandshake, PsyncAnswer, PsyncAsk, PsyncRequest, ReplicaAcks, ReplicaHandshake,
-    ReplicaIdentity, empty_rdb,
+    ReplicaIdentity,
 };
 use redoubt_resp::reply::{ReplyRewriter, Value, parse_frame};
 use redoubt_resp::request::{RequestEvent, RequestScanner};

@@ -2,7 +2,8 @@
 
 use bytes::BytesMut;
 use redoubt_client::{Client, TailEvent};
-use redoubt_resp::psync::{MasterHandshake, empty_rdb};
+use redoubt_rdb::empty_rdb;
+use redoubt_resp::psync::MasterHandshake;
 use redoubt_types::{Offset, WallTime};
 use std::path::Path;
 use std::sync::{Arc, Mutex};

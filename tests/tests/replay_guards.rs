@@ -4,7 +4,8 @@ use crate::standby::{Standby, unserved};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
-use redoubt_resp::psync::{MasterHandshake, empty_rdb};
+use redoubt_rdb::empty_rdb;
+use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
     DevCluster, Options, Program, Scrape, Server, connect, eventually, free_address, free_port, run,

@@ -3,20 +3,17 @@
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
 use crate::observe::Probe;
-use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
-use redoubt_env::files::read_through;
-use redoubt_env::net::Conn;
+use redoubt_env::files::{read_through, trim_boms};
 use redoubt_executor::{Command, Failure, Pool, Weight};
 use redoubt_rdb::Transfer;
 use redoubt_resp::info::{Role, parse_info, parse_replication};
-use redoubt_resp::reply::{Value, parse_frame};
-use redoubt_resp::stream::encode_command;
+use redoubt_resp::reply::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const ANSWER_BYTES_MAX: usize = 1 << 20;
+const READ_BYTES: usize = 16 * 1024;
 const CHUNK_BYTES: usize = 1 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
 /// The longest silence during the transfer of a dataset. A master sends a newline each second while it prepares its dataset.
@@ -46,10 +43,8 @@ impl Servers {
 
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
         let conn = self.context.env.net().connect(address).await.map_err(transient)?;
-        let mut server = Connection {
-            conn,
-            input: BytesMut::new(),
-        };
+        let conn = redoubt_resp_client::Connection::new(conn, READ_BYTES);
+        let mut server = Connection(conn.with_reply_limit(ANSWER_BYTES_MAX));
         if let Some(secret) = &self.secret {
             let path = self.context.flags.secrets_dir.join(secret);
             let bytes = self
@@ -57,15 +52,8 @@ impl Servers {
                 .on_disk(path, |_, path| read_through(path, SECRET_BYTES_MAX))
                 .await?;
             let text = String::from_utf8_lossy(&bytes);
-            server
-                .call(&[
-                    "AUTH",
-                    text.trim_start_matches('\u{feff}')
-                        .lines()
-                        .next()
-                        .unwrap_or_default(),
-                ])
-                .await?;
+            let password = trim_boms(&text).lines().next().unwrap_or_default();
+            server.call(&["AUTH", password]).await?;
         }
         // Check that the server belongs to this instance. Making somebody else's server a replica would erase its data.
         let mark = server.call(&["CONFIG", "GET", MARK_SETTING]).await?;
@@ -129,10 +117,7 @@ fn probe(text: &[u8]) -> Result<Probe, String> {
     })
 }
 
-pub(crate) struct Connection {
-    conn: Box<dyn Conn>,
-    input: BytesMut,
-}
+pub(crate) struct Connection(redoubt_resp_client::Connection);
 
 impl Connection {
     pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
@@ -151,31 +136,16 @@ impl Connection {
     }
 
     pub(crate) async fn answer(&mut self, command: &str) -> Result<Value, Failure> {
-        loop {
-            if let Some((answer, used)) = parse_frame(&self.input).map_err(transient)? {
-                self.input.advance(used);
-                return match answer.as_error() {
-                    Some(error) => Err(Failure::Refused(format!("it answers {command} with {error}"))),
-                    None => Ok(answer),
-                };
-            }
-            if self.input.len() > ANSWER_BYTES_MAX {
-                return Err(transient("its answer is too long"));
-            }
-            self.receive().await?;
+        let answer = self.0.reply().await.map_err(transient)?;
+        match answer.as_error() {
+            Some(error) => Err(Failure::Refused(format!("it answers {command} with {error}"))),
+            None => Ok(answer),
         }
     }
 
     /// Sends the commands in one write, so that the server runs nothing between them.
     pub(crate) async fn send(&mut self, commands: &[&[&str]]) -> Result<(), Failure> {
-        let mut request = BytesMut::new();
-        for command in commands {
-            encode_command(
-                &Vec::from_iter(command.iter().map(|word| word.as_bytes())),
-                &mut request,
-            );
-        }
-        self.conn.write_all(&request).await.map_err(transient)
+        self.0.send(commands).await.map_err(transient)
     }
 
     /// Reads the next chunk of the RDB file that the server sends in reply to `SYNC`.
@@ -186,22 +156,10 @@ impl Connection {
     ) -> Result<Vec<u8>, Failure> {
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES && !transfer.is_whole() {
-            env.timeout(TRANSFER_SILENCE_MAX, self.receive())
-                .await
-                .map_err(transient)??;
-            let taken = transfer.feed(&self.input).map_err(transient)?;
-            chunk.extend_from_slice(&self.input[taken.rdb]);
-            self.input.advance(taken.used);
+            let bytes = self.0.rdb_bytes(env, transfer, TRANSFER_SILENCE_MAX, |_| {});
+            chunk.extend_from_slice(&bytes.await.map_err(transient)?);
         }
         Ok(chunk)
-    }
-
-    async fn receive(&mut self) -> Result<(), Failure> {
-        self.input.reserve(16 * 1024);
-        match self.conn.read_buf(&mut self.input).await.map_err(transient)? {
-            0 => Err(transient("it closed the connection")),
-            _ => Ok(()),
-        }
     }
 }
 

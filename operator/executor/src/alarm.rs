@@ -5,6 +5,7 @@
 //! low-weight alarms delays the others. No message shows the webhook's URL, since any part of it may be a secret.
 
 use crate::{Command, ExecutorFlags, Weight, program};
+use redoubt_env::files::trim_boms;
 use redoubt_env::{Env, Task};
 use redoubt_security::redact;
 use std::error::Error;
@@ -119,7 +120,7 @@ impl Alarms {
 impl Route {
     fn webhook(file: &Path) -> Result<Route, String> {
         let text = std::fs::read_to_string(file).map_err(|error| format!("read the file: {error}"))?;
-        let url = Url::parse(text.trim_start_matches('\u{feff}').trim())
+        let url = Url::parse(trim_boms(&text).trim())
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .ok_or("the file must hold an http or https URL")?;

@@ -2,7 +2,7 @@
 
 use crate::{Change, Entries, StoreError, rdb};
 use bytes::{Bytes, BytesMut};
-use redoubt_rdb::{RdbError, RdbReader};
+use redoubt_rdb::{RdbError, RdbReader, strings_rdb};
 use redoubt_resp::stream::{commands, encode_command};
 use redoubt_types::{Base, BaseChecksum, BaseName, Chain, Db, Offset, ReplId, WallTime};
 
@@ -47,7 +47,7 @@ impl Image {
 
     /// The manifest and the RDB file of a base at this offset.
     pub(crate) fn to_base(&self, replid: ReplId) -> Result<(Base, Bytes), RdbError> {
-        let file = rdb::encode(self.reserved.iter().chain(&self.entries));
+        let file = strings_rdb(self.reserved.iter().chain(&self.entries));
         let mut reader = RdbReader::new();
         reader.feed(&file)?;
         let summary = reader.finish()?;

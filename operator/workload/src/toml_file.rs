@@ -1,5 +1,6 @@
 //! Decodes the files in which users ask for workloads: the declaration and the members files. Pure.
 
+use redoubt_env::files::trim_boms;
 use serde::de::DeserializeOwned;
 
 /// Decodes TOML with any kind of line end, and with or without a byte order mark.
@@ -10,10 +11,7 @@ use serde::de::DeserializeOwned;
 pub fn from_toml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or("it is not UTF-8 text: save the file as UTF-8")?;
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .replace("\r\n", "\n")
-        .replace('\r', "\n");
+    let text = trim_boms(text).replace("\r\n", "\n").replace('\r', "\n");
     toml::from_str(&text).map_err(|error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let index = before.filter(|byte| *byte == b'\n').count();

@@ -18,7 +18,7 @@ mod tag {
 }
 
 /// `RDB_OPCODE_*` of `rdb.h`.
-mod opcode {
+pub(crate) mod opcode {
     /// Module metadata of the next key (Redis 8.6).
     pub(super) const KEY_META: u8 = 243;
     pub(super) const SLOT_INFO: u8 = 244;
@@ -28,10 +28,10 @@ mod opcode {
     pub(super) const FREQ: u8 = 249;
     pub(super) const AUX: u8 = 250;
     pub(super) const RESIZEDB: u8 = 251;
-    pub(super) const EXPIRETIME_MS: u8 = 252;
+    pub(crate) const EXPIRETIME_MS: u8 = 252;
     pub(super) const EXPIRETIME: u8 = 253;
-    pub(super) const SELECTDB: u8 = 254;
-    pub(super) const EOF: u8 = 255;
+    pub(crate) const SELECTDB: u8 = 254;
+    pub(crate) const EOF: u8 = 255;
     /// Bytes from this value on are opcodes, and lower ones are types. Redis uses 243 and above, and Valkey 9 also uses 242.
     pub(super) const LEAST: u8 = 242;
 }

@@ -4,18 +4,16 @@
 
 use super::AdoptError;
 use crate::upstream::{Control, OWN, Upstream};
-use bytes::{Buf, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::files::Mode;
-use redoubt_env::net::Conn;
 use redoubt_rdb::{Summary, Transfer};
 use redoubt_resp::info::{Flavor, parse_server};
-use redoubt_resp::psync::{HandshakeOutcome, ReplicaHandshake, ReplicaIdentity};
+use redoubt_resp::psync::{HandshakeOutcome, ReplicaIdentity};
+use redoubt_resp_client::Connection;
 use redoubt_types::{Offset, ReplId, RunId};
 use std::io::IoSlice;
 use std::path::Path;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// How long the server may take to name the offset. It first waits for other replicas that want an RDB, and for a running child process.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(120);
@@ -27,8 +25,7 @@ const READ_BYTES: usize = 256 * 1024;
 /// A connection on which the server has announced an RDB.
 pub(crate) struct Snapshot {
     env: Env,
-    conn: Box<dyn Conn>,
-    input: BytesMut,
+    conn: Connection,
     /// The dataset's replid.
     pub(super) replid: ReplId,
     /// The dataset's offset.
@@ -57,51 +54,30 @@ impl Snapshot {
             )));
         }
         let (conn, input) = control.into_conn().map_err(failed)?;
-        let mut snapshot = Snapshot {
-            env: env.clone(),
-            conn,
-            input,
-            // No server knows a random replid, so every server replies with a full sync.
-            replid: ReplId::from_random(env.random_bytes()),
-            at: Offset::ZERO,
-        };
+        let mut conn = Connection::new(conn, READ_BYTES);
+        conn.input = input;
+        // No server knows a random replid, so every server replies with a full sync.
+        let position = (ReplId::from_random(env.random_bytes()), Offset::ZERO);
         // The RDB that Valkey writes depends on the version of the replica that asks (H24).
         let (major, minor, patch) = server.version;
         let version = (server.flavor == Flavor::Valkey).then(|| format!("{major}.{minor}.{patch}"));
-        let asking = snapshot.shake_hands(version);
-        (snapshot.replid, snapshot.at) = env.timeout(ANSWER_DEADLINE, asking).await.map_err(failed)??;
-        Ok(snapshot)
-    }
-
-    async fn shake_hands(&mut self, version: Option<String>) -> Result<(ReplId, Offset), AdoptError> {
         let identity = ReplicaIdentity {
             auth: None,
             listening_port: 0,
             version,
             rdb_only: true,
         };
-        let mut out = BytesMut::new();
-        let mut handshake = ReplicaHandshake::start(identity, self.replid, self.at, &mut out);
-        loop {
-            self.conn.write_all(&out).await.map_err(failed)?;
-            out.clear();
-            match handshake.feed(&mut self.input, &mut out).map_err(failed)? {
-                Some(HandshakeOutcome::FullResync { replid, offset }) => return Ok((replid, offset)),
-                Some(HandshakeOutcome::Continue { .. }) => return Err(failed("it sends no RDB")),
-                Some(HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why)) => {
-                    return Err(failed(why));
-                }
-                None if out.is_empty() => self.more().await?,
-                None => {}
-            }
-        }
-    }
-
-    async fn more(&mut self) -> Result<(), AdoptError> {
-        self.input.reserve(READ_BYTES);
-        match self.conn.read_buf(&mut self.input).await.map_err(failed)? {
-            0 => Err(failed("it closed the connection")),
-            _ => Ok(()),
+        let asking = conn.psync(env, identity, position, || ANSWER_DEADLINE);
+        let outcome = env.timeout(ANSWER_DEADLINE, asking).await.map_err(failed)?;
+        match outcome.map_err(failed)? {
+            HandshakeOutcome::FullResync { replid, offset } => Ok(Snapshot {
+                env: env.clone(),
+                conn,
+                replid,
+                at: offset,
+            }),
+            HandshakeOutcome::Continue { .. } => Err(failed("it sends no RDB")),
+            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(failed(why)),
         }
     }
 
@@ -118,19 +94,14 @@ impl Snapshot {
             .map_err(AdoptError::Spool)?;
         let (mut transfer, mut written) = (Transfer::default(), 0);
         while !transfer.is_whole() {
-            if self.input.is_empty() {
-                let env = self.env.clone();
-                env.timeout(SILENCE_MAX, self.more()).await.map_err(failed)??;
-            }
-            let taken = transfer.feed(&self.input).map_err(failed)?;
-            let rdb = &self.input[taken.rdb];
+            let rdb = self.conn.rdb_bytes(&self.env, &mut transfer, SILENCE_MAX, |_| {});
+            let rdb = rdb.await.map_err(failed)?;
             if !rdb.is_empty() {
-                file.write_at(&[IoSlice::new(rdb)], written)
+                file.write_at(&[IoSlice::new(&rdb)], written)
                     .map_err(AdoptError::Spool)?;
                 written += rdb.len() as u64;
                 progress(written);
             }
-            self.input.advance(taken.used);
         }
         let (summary, checksum) = transfer.finish().map_err(failed)?;
         // Check the replid and offset in the RDB, if it has them.

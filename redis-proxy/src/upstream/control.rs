@@ -6,14 +6,15 @@ use crate::client::peers::{Purpose, Registered};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
-use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
+use redoubt_resp::reply::{ReplyScanner, Value};
 use redoubt_resp::stream::encode_command;
+use redoubt_resp_client::{Connection, Error};
 use std::future::Future;
 use std::io;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::pin::pin;
+use std::task::Context;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::AsyncReadExt;
 
 /// The size of one read. An INFO section fits.
 const READ_BYTES: usize = 8 * 1024;
@@ -27,8 +28,7 @@ pub struct Control {
     env: Env,
     /// Marks the connection as the proxy's own. This field precedes the connection, so that it is dropped first.
     registered: Option<Registered>,
-    conn: Box<dyn Conn>,
-    input: BytesMut,
+    server: Connection,
     /// The login to send before the first command.
     login: Option<Login>,
     /// The number of replies that are still unread.
@@ -57,8 +57,7 @@ impl Control {
         Control {
             env: env.clone(),
             registered: None,
-            conn,
-            input: BytesMut::new(),
+            server: Connection::new(conn, READ_BYTES).with_reply_limit(ANSWER_BYTES_MAX),
             login: None,
             unanswered: 0,
             failed: false,
@@ -83,11 +82,7 @@ impl Control {
     /// # Errors
     /// As [`Control::call`].
     pub async fn call_all(&mut self, commands: &[&[&[u8]]], deadline: Duration) -> io::Result<Vec<Value>> {
-        if self.failed || self.unanswered > 0 {
-            return Err(io::Error::other(
-                "the connection is out of step after an earlier failure",
-            ));
-        }
+        self.check_in_step()?;
         let env = self.env.clone();
         let result = match env.timeout(deadline, self.exchange(commands)).await {
             Ok(result) => result,
@@ -119,12 +114,8 @@ impl Control {
     /// # Errors
     /// When the connection failed or is out of step.
     pub fn into_conn(self) -> io::Result<(Box<dyn Conn>, BytesMut)> {
-        if self.failed || self.unanswered > 0 {
-            return Err(io::Error::other(
-                "the connection is out of step after an earlier failure",
-            ));
-        }
-        Ok((self.conn, self.input))
+        self.check_in_step()?;
+        Ok((self.server.conn, self.server.input))
     }
 
     /// Returns the bare connection for clients to share. It stays registered as the proxy's own.
@@ -151,7 +142,9 @@ impl Control {
 
     /// Whether the connection is still open and has received nothing. `cx` is woken when that changes.
     pub fn poll_is_idle(&mut self, cx: &mut Context<'_>) -> bool {
-        pin!(self.conn.read_buf(&mut self.input)).poll(cx).is_pending()
+        pin!(self.server.conn.read_buf(&mut self.server.input))
+            .poll(cx)
+            .is_pending()
     }
 
     async fn exchange(&mut self, commands: &[&[&[u8]]]) -> io::Result<Vec<Value>> {
@@ -165,7 +158,7 @@ impl Control {
             encode_command(args, &mut output);
         }
         self.unanswered = commands.len() + usize::from(login.is_some());
-        self.conn.write_all(&output).await?;
+        self.server.write(&output).await?;
         if let Some(login) = &login {
             let answer = self.answer().await?;
             if let Some(error) = answer.as_error() {
@@ -192,16 +185,12 @@ impl Control {
     /// # Errors
     /// As [`Control::call`].
     pub async fn pass(&mut self, command: &[u8], deadline: Duration) -> io::Result<Bytes> {
-        if self.failed || self.unanswered > 0 {
-            return Err(io::Error::other(
-                "the connection is out of step after an earlier failure",
-            ));
-        }
+        self.check_in_step()?;
         self.unanswered = 1;
         let env = self.env.clone();
         let exchange = async {
-            self.conn.write_all(command).await?;
-            self.frame().await
+            self.server.write(command).await?;
+            self.server.frame(ReplyScanner::new()).await.map_err(io_error)
         };
         let answer = env.timeout(deadline, exchange).await.map_err(timed_out)??;
         self.unanswered = 0;
@@ -209,32 +198,17 @@ impl Control {
     }
 
     async fn answer(&mut self) -> io::Result<Value> {
-        let bytes = self.frame().await?;
-        let parsed = parse_frame(&bytes).map_err(io::Error::other)?;
-        parsed
-            .map(|(value, _)| value)
-            .ok_or_else(|| io::Error::other("an answer was cut"))
+        self.server.reply().await.map_err(io_error)
     }
 
-    async fn frame(&mut self) -> io::Result<Bytes> {
-        let mut scanner = ReplyScanner::new();
-        let mut scanned = 0;
-        loop {
-            let end = scanner
-                .next_frame(&self.input[scanned..])
-                .map_err(io::Error::other)?;
-            if let Some(frame) = end {
-                return Ok(self.input.split_to(scanned + frame.end).freeze());
-            }
-            scanned = self.input.len();
-            if scanned > ANSWER_BYTES_MAX {
-                return Err(io::Error::other("an answer is too long"));
-            }
-            self.input.reserve(READ_BYTES);
-            if self.conn.read_buf(&mut self.input).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+    /// Fails if an earlier call failed or left replies unread.
+    fn check_in_step(&self) -> io::Result<()> {
+        if self.failed || self.unanswered > 0 {
+            return Err(io::Error::other(
+                "the connection is out of step after an earlier failure",
+            ));
         }
+        Ok(())
     }
 }
 
@@ -245,28 +219,10 @@ struct OwnConn {
     conn: Box<dyn Conn>,
 }
 
-impl AsyncRead for OwnConn {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        to: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.conn).poll_read(cx, to)
-    }
-}
+redoubt_env::delegate_io_to_conn!(OwnConn);
 
-impl AsyncWrite for OwnConn {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.conn).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.conn).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.conn).poll_shutdown(cx)
-    }
+fn io_error(error: Error) -> io::Error {
+    error.into_io("an answer is too long")
 }
 
 fn timed_out(elapsed: redoubt_env::Elapsed) -> io::Error {

@@ -7,15 +7,14 @@
 
 use crate::config::{LIVE_ANSWER_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
 use crate::scratch::Content;
-use bytes::{Buf, Bytes, BytesMut};
-use redoubt_env::net::Conn;
+use bytes::Bytes;
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
-use redoubt_resp::psync::{Auth, HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
+use redoubt_resp::psync::{Auth, HandshakeOutcome, ReplicaIdentity};
+use redoubt_resp_client::{Connection, Error};
 use redoubt_types::{Offset, ReplId};
 use std::io;
 use std::ops::Range;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The dataset of a live server, and its position.
 #[derive(Clone, Debug)]
@@ -34,10 +33,8 @@ pub(super) enum LiveError {
     Io(#[from] io::Error),
     #[error("it was silent: {0}")]
     Silent(#[from] Elapsed),
-    #[error("it closed the connection")]
-    Closed,
     #[error("{0}")]
-    Handshake(#[from] MasterAnswerError),
+    Protocol(Error),
     #[error("it says: {0}")]
     Refused(String),
     #[error("it continues the stream instead of sending its RDB")]
@@ -46,10 +43,19 @@ pub(super) enum LiveError {
     Transfer(#[from] TransferError),
 }
 
+impl From<Error> for LiveError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Io(error) => error.into(),
+            Error::Silent(elapsed) => elapsed.into(),
+            other => LiveError::Protocol(other),
+        }
+    }
+}
+
 struct Link {
     env: Env,
-    conn: Box<dyn Conn>,
-    input: BytesMut,
+    conn: Connection,
 }
 
 /// Reads the dataset of the server at `address`. `version` is that of the scratch server, because a Valkey chooses its RDB format by the
@@ -103,10 +109,10 @@ pub(super) async fn stream(
             "its backlog does not reach back to {from}"
         )));
     }
-    while link.input.len() < len {
-        link.more(LIVE_SILENCE_MAX).await?;
+    while link.conn.input.len() < len {
+        env.timeout(LIVE_SILENCE_MAX, link.conn.receive()).await??;
     }
-    Ok(link.input.split_to(len).freeze())
+    Ok(link.conn.input.split_to(len).freeze())
 }
 
 impl Link {
@@ -114,18 +120,8 @@ impl Link {
         let connecting = env.timeout(SERVER_DEADLINE, env.net().connect(address)).await;
         Ok(Link {
             env: env.clone(),
-            conn: connecting??,
-            input: BytesMut::new(),
+            conn: Connection::new(connecting??, RDB_READ_BYTES),
         })
-    }
-
-    async fn more(&mut self, within: std::time::Duration) -> Result<(), LiveError> {
-        self.input.reserve(RDB_READ_BYTES);
-        let read = self.conn.read_buf(&mut self.input);
-        match self.env.timeout(within, read).await?? {
-            0 => Err(LiveError::Closed),
-            _ => Ok(()),
-        }
     }
 
     /// Asks for the stream after `held`. Returns the replid and offset of the RDB that the server sends instead, if it does.
@@ -135,30 +131,15 @@ impl Link {
         replid: ReplId,
         held: Offset,
     ) -> Result<Option<(ReplId, Offset)>, LiveError> {
-        let mut out = BytesMut::new();
-        let mut handshake = ReplicaHandshake::start(identity, replid, held, &mut out);
-        let until = self.env.now().plus(LIVE_ANSWER_DEADLINE);
-        loop {
-            self.conn.write_all(&out).await?;
-            out.clear();
-            match handshake.feed(&mut self.input, &mut out)? {
-                Some(HandshakeOutcome::FullResync { replid, offset }) => return Ok(Some((replid, offset))),
-                Some(HandshakeOutcome::Continue { replid: Some(other) }) if other != replid => {
-                    return Err(LiveError::Refused(format!(
-                        "it continues under the replid {other}"
-                    )));
-                }
-                Some(HandshakeOutcome::Continue { .. }) => return Ok(None),
-                Some(HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why)) => {
-                    return Err(LiveError::Refused(why));
-                }
-                None if out.is_empty() => {
-                    // The server sends newlines until it can reply.
-                    let left = until.since(self.env.now());
-                    self.more(left.min(LIVE_SILENCE_MAX)).await?;
-                }
-                None => {}
-            }
+        let (env, until) = (&self.env, self.env.now().plus(LIVE_ANSWER_DEADLINE));
+        let within = || until.since(env.now()).min(LIVE_SILENCE_MAX);
+        match self.conn.psync(env, identity, (replid, held), within).await? {
+            HandshakeOutcome::FullResync { replid, offset } => Ok(Some((replid, offset))),
+            HandshakeOutcome::Continue { replid: Some(other) } if other != replid => Err(LiveError::Refused(
+                format!("it continues under the replid {other}"),
+            )),
+            HandshakeOutcome::Continue { .. } => Ok(None),
+            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(LiveError::Refused(why)),
         }
     }
 
@@ -168,15 +149,13 @@ impl Link {
         // process.
         let until = self.env.now().plus(LIVE_ANSWER_DEADLINE);
         while !transfer.is_whole() {
-            if self.input.is_empty() {
-                let within = match transfer.has_begun() {
-                    true => LIVE_SILENCE_MAX,
-                    false => until.since(self.env.now()).min(LIVE_SILENCE_MAX),
-                };
-                self.more(within).await?;
-            }
-            let taken = transfer.feed_with(&self.input, |key| sketch.add(key))?;
-            self.input.advance(taken.used);
+            let within = match transfer.has_begun() {
+                true => LIVE_SILENCE_MAX,
+                false => until.since(self.env.now()).min(LIVE_SILENCE_MAX),
+            };
+            self.conn
+                .rdb_bytes(&self.env, &mut transfer, within, |key| sketch.add(key))
+                .await?;
         }
         let (summary, checksum) = transfer.finish()?;
         Ok(Content {

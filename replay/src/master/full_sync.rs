@@ -9,7 +9,7 @@ use crate::config::{BASE_BEGIN_DEADLINE, BASE_CHUNK_DEADLINE, REPLICA_SILENCE_MA
 use bytes::Bytes;
 use redoubt_client::{BaseReader, Client, ClientError};
 use redoubt_env::{Env, planted};
-use redoubt_resp::psync::empty_rdb;
+use redoubt_rdb::empty_rdb;
 use redoubt_types::Base;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 

@@ -31,7 +31,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, s
 
 /// Why a link ended other than by its plan.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkError {
+pub(crate) enum LinkError {
     #[error("the replica closed the connection")]
     Closed,
     #[error("the connection broke: {0}")]
@@ -121,10 +121,8 @@ async fn link(
     peer: &str,
 ) -> Result<LineageStep, LinkError> {
     let mut input = BytesMut::new();
-    let asked = shared
-        .env
-        .timeout(HANDSHAKE_DEADLINE, handshake(shared, &mut conn, &mut input))
-        .await;
+    let asking = handshake(shared.password.is_some(), &mut conn, &mut input);
+    let asked = shared.env.timeout(HANDSHAKE_DEADLINE, asking).await;
     let (asked, handshake) = match asked.map_err(|_| LinkError::Slow)? {
         Err(error @ LinkError::Handshake(_)) => {
             // The replica was sent the reason. Closing with unread input could discard that message.
@@ -160,14 +158,14 @@ async fn link(
 }
 
 /// Answers requests up to PSYNC.
-async fn handshake(
-    shared: &Shared,
+pub(crate) async fn handshake(
+    expects_auth: bool,
     conn: &mut Box<dyn Conn>,
     input: &mut BytesMut,
 ) -> Result<(PsyncRequest, MasterHandshake), LinkError> {
-    let mut handshake = match shared.password {
-        Some(_) => MasterHandshake::expecting_auth(),
-        None => MasterHandshake::new(),
+    let mut handshake = match expects_auth {
+        true => MasterHandshake::expecting_auth(),
+        false => MasterHandshake::new(),
     };
     let mut out = BytesMut::new();
     loop {

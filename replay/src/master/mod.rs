@@ -8,6 +8,7 @@ mod ports;
 mod registry;
 mod serve;
 
+pub(crate) use link::handshake;
 pub(crate) use ports::listen_on;
 pub(crate) use registry::Follower;
 pub use serve::Replay;

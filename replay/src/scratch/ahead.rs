@@ -8,15 +8,16 @@ use super::content::{self, Content};
 use super::{RDB, Scratch, ScratchError};
 use crate::config::{FEED_POLL_EVERY, FEED_STALL_MAX, SCRATCH_SAVE_DEADLINE};
 use crate::feed::Feed;
+use crate::master::handshake;
 use crate::server::ServerError;
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::{Conn, Listener};
-use redoubt_resp::psync::{MasterHandshake, PsyncAnswer};
+use redoubt_resp::psync::PsyncAnswer;
 use redoubt_types::{Offset, ReplId};
 use std::io;
 use std::ops::Range;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 /// The temporary name of the base while the server saves again.
 const KEPT: &str = "base.rdb";
@@ -75,21 +76,9 @@ async fn accept_replica(
 ) -> io::Result<Box<dyn Conn>> {
     loop {
         let (mut conn, _) = listener.accept().await?;
-        let asked = async {
-            let (mut handshake, mut input) = (MasterHandshake::new(), BytesMut::new());
-            while conn.read_buf(&mut input).await? > 0 {
-                let mut answers = BytesMut::new();
-                let asked = handshake
-                    .feed(&mut input, &mut answers)
-                    .map_err(io::Error::other)?;
-                conn.write_all(&answers).await?;
-                if asked.is_some() {
-                    return Ok(handshake.has_shown(password));
-                }
-            }
-            io::Result::Ok(false)
-        };
-        if matches!(env.timeout(FEED_STALL_MAX / 8, asked).await, Ok(Ok(true))) {
+        let mut input = BytesMut::new();
+        let asked = env.timeout(FEED_STALL_MAX / 8, handshake(false, &mut conn, &mut input));
+        if matches!(asked.await, Ok(Ok((_, shown))) if shown.has_shown(password)) {
             return Ok(conn);
         }
     }

@@ -4,12 +4,11 @@
 //! field, like a hash in a base. To reuse the code for bases, this module wraps the value in an RDB. It is pure.
 
 use super::expiry::HASHES_WITH_TIMES;
+use redoubt_rdb::single_key_rdb;
 use redoubt_types::Db;
 
 /// The size of a serialized value's footer: the format's version and a checksum.
 const FOOTER_BYTES: usize = 10;
-/// The first of the format versions that only Valkey writes.
-const VALKEY_FROM: u16 = 80;
 
 /// A hash with expiring fields, as the arguments of a `RESTORE` give it.
 #[derive(Clone, Copy, Debug)]
@@ -50,32 +49,12 @@ impl<'a> RestoredHash<'a> {
 
     /// Returns an RDB that holds only this hash.
     pub(super) fn rdb(&self) -> Vec<u8> {
-        let magic = if self.version < VALKEY_FROM {
-            format!("REDIS{:04}", self.version)
-        } else {
-            format!("VALKEY{:03}", self.version)
-        };
-        let mut rdb = magic.into_bytes();
-        rdb.push(0xfe);
-        put_len(self.db.get(), &mut rdb);
-        if self.expires_at_ms != 0 {
-            rdb.push(0xfc);
-            rdb.extend(self.expires_at_ms.to_le_bytes());
-        }
-        let (kind, value) = self.value.split_at(1);
-        rdb.extend(kind);
-        // The length always fits, because arguments in the stream are limited to 512 MB.
-        put_len(u32::try_from(self.key.len()).unwrap_or(u32::MAX), &mut rdb);
-        rdb.extend(self.key);
-        rdb.extend(value);
-        // The end marker, and a zero checksum, which means none.
-        rdb.extend([0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
-        rdb
+        single_key_rdb(
+            self.version.into(),
+            self.db,
+            self.key,
+            self.expires_at_ms,
+            self.value,
+        )
     }
-}
-
-/// Writes a length in the 32-bit form, which fits any value.
-fn put_len(len: u32, out: &mut Vec<u8>) {
-    out.push(0x80);
-    out.extend(len.to_be_bytes());
 }

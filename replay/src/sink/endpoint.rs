@@ -1,5 +1,6 @@
 //! Parses the target's address and credentials from a URL. The password is never displayed.
 
+use percent_encoding::percent_decode_str;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, TlsNet};
 use redoubt_env::net::{Net, UNIX};
@@ -95,21 +96,12 @@ impl FromStr for Endpoint {
 }
 
 fn unescaped(text: &str) -> Result<String, EndpointError> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        rest = behind;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let digits = rest.get(..2).filter(|d| d.iter().all(u8::is_ascii_hexdigit));
-        let digits = digits.and_then(|d| std::str::from_utf8(d).ok());
-        let byte = digits.and_then(|d| u8::from_str_radix(d, 16).ok());
-        bytes.push(byte.ok_or(EndpointError::Escape)?);
-        rest = &rest[2..];
+    // The decoder would keep a malformed escape as literal text.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    match percent_decode_str(text).decode_utf8() {
+        Ok(decoded) if text.split('%').skip(1).all(is_escape) => Ok(decoded.into_owned()),
+        _ => Err(EndpointError::Escape),
     }
-    String::from_utf8(bytes).map_err(|_| EndpointError::Escape)
 }
 
 impl Endpoint {

@@ -1,47 +1,35 @@
 //! Limits the rate at which effects are applied. This module is pure: the caller passes the time.
 
+use redoubt_env::RateLimit;
 use redoubt_types::BootTime;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// The number of slices per second. A server should not get a whole second's commands at once.
-const SLICES: u32 = 20;
+const SLICES: u64 = 20;
 
 /// A limit of commands per second.
 #[derive(Clone, Debug)]
-pub(super) struct Pace {
-    per_second: Option<u32>,
-    /// The time by which the rate allows all commands sent so far.
-    due: BootTime,
-}
+pub(super) struct Pace(RateLimit);
 
 impl Pace {
     /// Creates a limit of `per_second` commands. `None` and 0 mean no limit.
     pub(super) fn new(per_second: Option<u32>, now: BootTime) -> Self {
-        Pace {
-            per_second: per_second.filter(|n| *n > 0),
-            due: now,
-        }
+        Pace(RateLimit::new(
+            per_second.and_then(|n| NonZeroU64::new(n.into())),
+            now,
+        ))
     }
 
     /// Returns the most commands for one batch, which is `max` if there is no limit.
     pub(super) fn batch_max(&self, max: usize) -> usize {
-        self.per_second
-            .map_or(max, |n| max.min((n / SLICES).max(1) as usize))
+        let slice = self.0.per_second.map(|n| (n.get() / SLICES).max(1));
+        slice.map_or(max, |slice| max.min(slice as usize))
     }
 
     /// Records that `commands` were sent, and returns how long to wait before the next batch.
     pub(super) fn sent(&mut self, commands: usize, now: BootTime) -> Duration {
-        let Some(per_second) = self.per_second else {
-            return Duration::ZERO;
-        };
-        // Unused time is not saved up, so no burst follows a pause.
-        let since = if self.due.since(now).is_zero() {
-            now
-        } else {
-            self.due
-        };
-        self.due = since.plus(Duration::from_secs(1).mul_f64(commands as f64 / f64::from(per_second)));
-        self.due.since(now)
+        self.0.spend(commands as u64, now)
     }
 }
 

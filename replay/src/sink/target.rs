@@ -8,16 +8,16 @@ use super::batch::{Batch, Outcome, judge, passes};
 use super::endpoint::Endpoint;
 use crate::keyspace::keys_by_db;
 use bytes::BytesMut;
-use redoubt_env::net::{Conn, Net};
+use redoubt_env::net::Net;
 use redoubt_env::{Env, planted};
 use redoubt_rdb::empty_dump;
 use redoubt_resp::info::parse_info;
-use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
+use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
+use redoubt_resp_client::{Connection, Error};
 use redoubt_types::Db;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The deadline for connecting, and for the replies to small requests.
 const ASK_DEADLINE: Duration = Duration::from_secs(20);
@@ -79,8 +79,7 @@ pub(super) struct State {
 /// A connection to the target.
 pub(super) struct Target {
     env: Env,
-    conn: Box<dyn Conn>,
-    input: BytesMut,
+    conn: Connection,
 }
 
 impl Target {
@@ -95,8 +94,7 @@ impl Target {
         let conn = connecting.map_err(|e| lost(&e))?.map_err(|e| lost(&e))?;
         let mut target = Target {
             env: env.clone(),
-            conn,
-            input: BytesMut::new(),
+            conn: Connection::new(conn, READ_BYTES),
         };
         if let Some(auth) = endpoint.auth() {
             target.call(&auth).await?;
@@ -229,19 +227,9 @@ impl Target {
 
     /// Sends several commands and returns all their replies, including error replies.
     pub(super) async fn ask(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, TargetError> {
-        let env = self.env.clone();
-        let asked = async {
-            let mut output = BytesMut::new();
-            commands.iter().for_each(|args| encode_command(args, &mut output));
-            self.send(&output).await?;
-            let mut answers = Vec::with_capacity(commands.len());
-            for _ in commands {
-                answers.push(self.answer().await?);
-            }
-            Ok(answers)
-        };
-        let answered = env.timeout(ASK_DEADLINE, asked).await;
-        answered.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?
+        let mut output = BytesMut::new();
+        commands.iter().for_each(|args| encode_command(args, &mut output));
+        self.exchange(&output, commands.len(), ASK_DEADLINE).await
     }
 
     /// Sends encoded commands and returns all their replies, including error replies.
@@ -249,6 +237,17 @@ impl Target {
         &mut self,
         commands: &[u8],
         answers: usize,
+    ) -> Result<Vec<Value>, TargetError> {
+        // A large value needs more time on a slow connection.
+        let deadline = APPLY_DEADLINE + Duration::from_secs(commands.len() as u64 / BYTES_PER_SECOND_MIN);
+        self.exchange(commands, answers, deadline).await
+    }
+
+    async fn exchange(
+        &mut self,
+        commands: &[u8],
+        answers: usize,
+        deadline: Duration,
     ) -> Result<Vec<Value>, TargetError> {
         let env = self.env.clone();
         let asked = async {
@@ -259,42 +258,21 @@ impl Target {
             }
             Ok(all)
         };
-        // A large value needs more time on a slow connection.
-        let deadline = APPLY_DEADLINE + Duration::from_secs(commands.len() as u64 / BYTES_PER_SECOND_MIN);
         let answered = env.timeout(deadline, asked).await;
         answered.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
-        let sent = self.conn.write_all(bytes).await;
+        let sent = self.conn.write(bytes).await;
         sent.map_err(|e| TargetError::Lost(format!("the connection failed: {e}")))
     }
 
     async fn answer(&mut self) -> Result<Value, TargetError> {
-        let wrong = |e: &dyn std::fmt::Display| {
-            TargetError::Lost(format!("it does not answer as a server does: {e}"))
-        };
-        let mut scanner = ReplyScanner::new();
-        let mut scanned = 0;
-        loop {
-            let found = scanner
-                .next_frame(&self.input[scanned..])
-                .map_err(|e| wrong(&e))?;
-            if let Some(frame) = found {
-                let bytes = self.input.split_to(scanned + frame.end);
-                let parsed = parse_frame(&bytes).map_err(|e| wrong(&e))?;
-                return parsed
-                    .map(|(value, _)| value)
-                    .ok_or_else(|| wrong(&"an answer was cut"));
-            }
-            scanned = self.input.len();
-            self.input.reserve(READ_BYTES);
-            match self.conn.read_buf(&mut self.input).await {
-                Ok(0) => return Err(TargetError::Lost("it closed the connection".to_owned())),
-                Ok(_) => {}
-                Err(e) => return Err(TargetError::Lost(format!("the connection failed: {e}"))),
-            }
-        }
+        self.conn.reply().await.map_err(|error| match error {
+            Error::Io(e) => TargetError::Lost(format!("the connection failed: {e}")),
+            Error::Closed => TargetError::Lost(error.to_string()),
+            e => TargetError::Lost(format!("it does not answer as a server does: {e}")),
+        })
     }
 }
 

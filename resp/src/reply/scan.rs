@@ -68,7 +68,7 @@ impl ReplyScanner {
     }
 
     /// Creates a scanner with a low depth limit, for frames that a recursive decoder reads afterwards.
-    pub(super) fn shallow() -> Self {
+    pub fn shallow() -> Self {
         ReplyScanner {
             depth_max: DepthMax(RESP_DEPTH_MAX),
             ..ReplyScanner::default()

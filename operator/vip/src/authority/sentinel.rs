@@ -6,15 +6,14 @@ use super::resolver::{Resolver, look_up};
 use crate::decide::Vote;
 use crate::limits::REPLY_BYTES_MAX;
 use crate::network::Network;
-use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
-use redoubt_resp::reply::{Value, parse_frame};
+use redoubt_resp::reply::Value;
+use redoubt_resp_client::Connection;
 use redoubt_types::BootTime;
 use redoubt_types::limits::LEASE;
 use std::io;
 use std::net::IpAddr;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 pub(super) struct SentinelWatch(Polls<Vec<IpAddr>>);
 
@@ -72,22 +71,14 @@ impl Probe for SentinelProbe {
 }
 
 async fn call(connection: &mut Box<dyn Conn>, words: &[&str]) -> io::Result<Value> {
-    let mut request = format!("*{}\r\n", words.len());
-    request.extend(words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())));
-    connection.write_all(request.as_bytes()).await?;
-    let mut reply = BytesMut::new();
-    while reply.len() < REPLY_BYTES_MAX {
-        if connection.read_buf(&mut reply).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if let Some((value, _)) = parse_frame(&reply).map_err(io::Error::other)? {
-            return match value.as_error() {
-                Some(error) => Err(io::Error::other(error)),
-                None => Ok(value),
-            };
-        }
+    // Each call has a new buffer, so that bytes after one reply are never taken for the next reply.
+    let mut sentinel = Connection::new(connection, 0).with_reply_limit(REPLY_BYTES_MAX - 1);
+    let reply = sentinel.call(words).await;
+    let reply = reply.map_err(|error| error.into_io("the reply is too long"))?;
+    match reply.as_error() {
+        Some(error) => Err(io::Error::other(error)),
+        None => Ok(reply),
     }
-    Err(io::Error::other("the reply is too long"))
 }
 
 #[cfg(test)]

@@ -1,0 +1,84 @@
+//! Writes small RDB files.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | `REDIS0009` | the magic and the version. Every server from Redis 5 and Valkey 7.2 on reads version 9, whichever version it writes |
+//! | `FE`, a length | the database of the following keys |
+//! | `FC`, 8 bytes | the expiry time of the next key, if it has one |
+//! | type, key, value | one for each key; a string is `80`, its length (4 bytes, big-endian) and its bytes |
+//! | `FF`, 8 bytes | the end, and the CRC-64 of all bytes before the CRC (little-endian). Zero means no checksum |
+
+use crate::item::TYPE_STRING;
+use crate::reader::VALKEY_SINCE;
+use crate::reader::parse::opcode;
+use crc_fast::{CrcAlgorithm, checksum};
+use redoubt_types::Db;
+
+/// Returns an RDB without keys or functions: the base of a journal that begins at offset 0. It has no `repl-stream-db`, so the stream after
+/// it begins with database 0 selected.
+pub fn empty_rdb() -> &'static [u8] {
+    b"REDIS0009\xff\x9a\xac\x7a\xbc\xfb\x0f\xad\x74"
+}
+
+/// Returns an RDB that holds these keys and string values in database 0.
+pub fn strings_rdb(entries: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>) -> Vec<u8> {
+    let mut rdb = b"REDIS0009\xfe\x00".to_vec();
+    for (key, value) in entries {
+        rdb.push(TYPE_STRING);
+        put_string(key.as_ref(), &mut rdb);
+        put_string(value.as_ref(), &mut rdb);
+    }
+    rdb.push(opcode::EOF);
+    rdb.extend(checksum(CrcAlgorithm::Crc64Redis, &rdb).to_le_bytes());
+    rdb
+}
+
+/// Returns an RDB of `version` that holds one key and has no checksum. `value` is a type byte and a value, as in a `DUMP` without its
+/// footer. An `expires_at_ms` of 0 means never.
+///
+/// # Panics
+/// When `value` is empty.
+pub fn single_key_rdb(version: u32, db: Db, key: &[u8], expires_at_ms: i64, value: &[u8]) -> Vec<u8> {
+    let mut rdb = match version {
+        ..VALKEY_SINCE => format!("REDIS{version:04}").into_bytes(),
+        _ => format!("VALKEY{version:03}").into_bytes(),
+    };
+    rdb.push(opcode::SELECTDB);
+    put_length(db.get(), &mut rdb);
+    if expires_at_ms != 0 {
+        rdb.push(opcode::EXPIRETIME_MS);
+        rdb.extend(expires_at_ms.to_le_bytes());
+    }
+    rdb.push(value[0]);
+    put_string(key, &mut rdb);
+    rdb.extend(&value[1..]);
+    rdb.extend([opcode::EOF, 0, 0, 0, 0, 0, 0, 0, 0]);
+    rdb
+}
+
+fn put_string(bytes: &[u8], out: &mut Vec<u8>) {
+    // The length always fits, because a server limits strings to 512 MB.
+    put_length(u32::try_from(bytes.len()).unwrap_or(u32::MAX), out);
+    out.extend(bytes);
+}
+
+/// Writes a length in the 32-bit form.
+fn put_length(length: u32, out: &mut Vec<u8>) {
+    out.push(0x80);
+    out.extend(length.to_be_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_empty_rdb_ends_with_its_own_crc() {
+        let rdb = empty_rdb();
+        assert_eq!(rdb.len(), 18);
+        assert_eq!(&rdb[..10], b"REDIS0009\xff");
+        // A message followed by its CRC has the CRC 0.
+        assert_eq!(checksum(CrcAlgorithm::Crc64Redis, rdb), 0);
+        assert_ne!(checksum(CrcAlgorithm::Crc64Redis, &rdb[..10]), 0);
+    }
+}

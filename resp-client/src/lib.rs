@@ -1,0 +1,174 @@
+//! A small client for RESP servers. It sends commands, reads replies, and asks for an RDB or the stream as a replica would.
+//!
+//! The caller connects, logs in, chooses the deadlines and limits, and decides what an error reply means. After any [`Error`], the
+//! connection is out of step and must be dropped.
+
+use bytes::{Bytes, BytesMut};
+use redoubt_env::net::Conn;
+use redoubt_env::{Elapsed, Env};
+use redoubt_rdb::{KeySeen, Transfer, TransferError};
+use redoubt_resp::psync::{HandshakeOutcome, MasterAnswerError, ReplicaHandshake, ReplicaIdentity};
+use redoubt_resp::reply::{ReplyError, ReplyScanner, Value, parse_frame};
+use redoubt_resp::stream::encode_command;
+use redoubt_types::{Offset, ReplId};
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The reason that an exchange with a server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A read or a write failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The server closed the connection.
+    #[error("it closed the connection")]
+    Closed,
+    /// The server sent nothing before the deadline.
+    #[error(transparent)]
+    Silent(#[from] Elapsed),
+    /// A reply is not valid RESP.
+    #[error(transparent)]
+    Reply(#[from] ReplyError),
+    /// An incomplete reply exceeds the connection's limit.
+    #[error("its answer is too long")]
+    TooLong,
+    /// A reply in the replication handshake is invalid.
+    #[error(transparent)]
+    Handshake(#[from] MasterAnswerError),
+    /// The RDB is invalid.
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+}
+
+impl Error {
+    /// Converts the error to an I/O error. `too_long` is the message for [`Error::TooLong`].
+    pub fn into_io(self, too_long: &str) -> io::Error {
+        match self {
+            Error::Io(error) => error,
+            Error::Closed => io::ErrorKind::UnexpectedEof.into(),
+            Error::TooLong => io::Error::other(too_long),
+            other => io::Error::other(other),
+        }
+    }
+}
+
+/// A connection to a server, with its input buffer.
+pub struct Connection<C = Box<dyn Conn>> {
+    /// The byte stream.
+    pub conn: C,
+    /// The bytes that were received and not yet consumed.
+    pub input: BytesMut,
+    read_bytes: usize,
+    reply_bytes_max: usize,
+}
+
+impl<C: Conn> Connection<C> {
+    /// Wraps `conn`, without a limit on the size of replies. Before each read, the buffer grows to at least `read_bytes` of free space.
+    pub fn new(conn: C, read_bytes: usize) -> Self {
+        Connection {
+            conn,
+            input: BytesMut::new(),
+            read_bytes,
+            reply_bytes_max: usize::MAX,
+        }
+    }
+
+    /// Makes a reply fail if it is still incomplete after more than `reply_bytes_max` bytes.
+    #[must_use]
+    pub fn with_reply_limit(mut self, reply_bytes_max: usize) -> Self {
+        self.reply_bytes_max = reply_bytes_max;
+        self
+    }
+
+    /// Sends one command and returns its reply, which may be an error reply.
+    pub async fn call(&mut self, command: &[&str]) -> Result<Value, Error> {
+        self.send(&[command]).await?;
+        self.reply().await
+    }
+
+    /// Sends the commands in one write, so that the server runs nothing between them.
+    pub async fn send(&mut self, commands: &[&[&str]]) -> io::Result<()> {
+        let mut output = BytesMut::new();
+        for command in commands {
+            encode_command(
+                &Vec::from_iter(command.iter().map(|word| word.as_bytes())),
+                &mut output,
+            );
+        }
+        self.write(&output).await
+    }
+
+    /// Sends commands that are already encoded.
+    pub async fn write(&mut self, commands: &[u8]) -> io::Result<()> {
+        self.conn.write_all(commands).await
+    }
+
+    /// Reads and decodes the next reply, which may be an error reply.
+    pub async fn reply(&mut self) -> Result<Value, Error> {
+        let frame = self.frame(ReplyScanner::shallow()).await?;
+        Ok(parse_frame(&frame)?.ok_or(ReplyError::BadContent)?.0)
+    }
+
+    /// Reads the next reply without decoding it. `scanner` must be new, and sets the limit on the reply's depth.
+    pub async fn frame(&mut self, mut scanner: ReplyScanner) -> Result<Bytes, Error> {
+        let mut scanned = 0;
+        loop {
+            if let Some(frame) = scanner.next_frame(&self.input[scanned..])? {
+                return Ok(self.input.split_to(scanned + frame.end).freeze());
+            }
+            scanned = self.input.len();
+            if scanned > self.reply_bytes_max {
+                return Err(Error::TooLong);
+            }
+            self.receive().await?;
+        }
+    }
+
+    /// Reads at least one more byte into the buffer.
+    pub async fn receive(&mut self) -> Result<(), Error> {
+        self.input.reserve(self.read_bytes);
+        match self.conn.read_buf(&mut self.input).await? {
+            0 => Err(Error::Closed),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a replica's handshake, and asks for the stream `replid` after the offset `held`. `read_deadline` returns the time that the next
+    /// read may take. The server sends newlines until it can reply.
+    pub async fn psync(
+        &mut self,
+        env: &Env,
+        identity: ReplicaIdentity,
+        (replid, held): (ReplId, Offset),
+        read_deadline: impl Fn() -> Duration,
+    ) -> Result<HandshakeOutcome, Error> {
+        let mut output = BytesMut::new();
+        let mut handshake = ReplicaHandshake::start(identity, replid, held, &mut output);
+        loop {
+            self.write(&output).await?;
+            output.clear();
+            match handshake.feed(&mut self.input, &mut output)? {
+                Some(outcome) => return Ok(outcome),
+                None if output.is_empty() => env.timeout(read_deadline(), self.receive()).await??,
+                None => {}
+            }
+        }
+    }
+
+    /// Returns the next bytes of the RDB that the server is sending, and calls `on_key` for each key in them. The result is empty before
+    /// the RDB begins. Call this function until `transfer` is whole.
+    pub async fn rdb_bytes(
+        &mut self,
+        env: &Env,
+        transfer: &mut Transfer,
+        read_deadline: Duration,
+        on_key: impl FnMut(&KeySeen<'_>),
+    ) -> Result<Bytes, Error> {
+        if self.input.is_empty() {
+            env.timeout(read_deadline, self.receive()).await??;
+        }
+        let taken = transfer.feed_with(&self.input, on_key)?;
+        Ok(self.input.split_to(taken.used).freeze().slice(taken.rdb))
+    }
+}

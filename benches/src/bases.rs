@@ -6,7 +6,7 @@
 
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
-use crate::stock::markdown;
+use crate::targets::markdown;
 use redoubt_tests::{DevCluster, Options, Server, connect, free_port, info_field, memory, try_connect};
 use std::future::Future;
 use std::time::{Duration, Instant};

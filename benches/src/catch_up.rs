@@ -3,7 +3,7 @@
 use crate::bases::{follow, offset, tail};
 use crate::load::{Crowd, Load, Spell, Target, Test, fill, local};
 use crate::open::mib;
-use crate::stock::markdown;
+use crate::targets::markdown;
 use crate::targets::median;
 use crate::threads::{ThreadUse, Threads, shown};
 use redoubt_tests::{DevCluster, Options, Server, free_port, info_field};

@@ -2,7 +2,7 @@
 
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
-use crate::stock::markdown;
+use crate::targets::markdown;
 use redoubt_tests::{DevCluster, Options, memory};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::Duration;

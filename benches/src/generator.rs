@@ -2,7 +2,7 @@
 
 use crate::cpu;
 use crate::load::{Crowd, Load, Spell, Target, Test, fill, local, redis_benchmark};
-use crate::stock::markdown;
+use crate::targets::markdown;
 use redoubt_tests::Server;
 use std::time::Duration;
 

@@ -16,7 +16,6 @@ mod journals;
 mod load;
 mod nodes;
 mod open;
-mod stock;
 mod targets;
 mod threads;
 
@@ -37,7 +36,7 @@ enum What {
     /// The main figures, and whether each reaches its goal.
     Targets(targets::Wanted),
     /// A whole cluster beside stock servers, and beside a proxy that keeps nothing.
-    Stock(stock::Wanted),
+    Stock(targets::stock::Wanted),
     /// The load generator of `stock` beside redis-benchmark.
     Generator,
     /// The journal's appends beside a bare quorum append.
@@ -83,7 +82,7 @@ async fn main() -> ExitCode {
     let done = match Args::parse().what {
         What::Targets(wanted) => until_interrupted(targets::run(wanted)).await,
         What::CatchUp(wanted) => until_interrupted(catch_up::run(wanted)).await,
-        What::Stock(wanted) => stock::run(wanted).await,
+        What::Stock(wanted) => targets::stock::run(wanted).await,
         What::Connections { clients } => connections::run(clients).await,
         What::Bases => bases::run().await,
         What::Journals(wanted) => until_interrupted(journals::run(wanted)).await,

@@ -8,19 +8,25 @@ mod latency;
 mod lineup;
 mod saturation;
 mod steps;
+pub(crate) mod stock;
+mod systems;
 mod throughput;
+mod twemproxy;
 
 use crate::load::{Load, Spell, Test};
-use crate::stock::among;
+use crate::targets::among;
 use clap::ValueEnum;
 use goals::Goals;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::num::NonZeroUsize;
 use std::time::Duration;
+use systems::{GENERATOR, Kind, System};
 
 const WARM_UP: Duration = Duration::from_millis(150);
 /// Size of a value, except in the part `large`.
 const SMALL_BYTES: usize = 100;
+/// Operations per second of the loads with a fixed rate. Every system can sustain it.
+const RATE: u32 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -51,6 +57,19 @@ pub(crate) struct Wanted {
     /// Length of a round. Rounds at a fixed rate, or with 1,000 pipelining clients, take two to five times as long.
     #[arg(long, default_value = "0.6", value_parser = seconds)]
     seconds: Duration,
+    #[command(flatten)]
+    rows: Rows,
+    /// Leave out the systems that a part's goals do not refer to.
+    #[arg(long)]
+    brief: bool,
+    /// Also measure the throughput of a proxy that already runs. This OVERWRITES its keys `row:*` and `key:*`. Can be repeated.
+    #[arg(long, value_name = "[NAME=]HOST:PORT", value_parser = named_address)]
+    proxy: Vec<(String, SocketAddr)>,
+}
+
+// The options that select rows. This is no doc comment, because clap would print it as the help of the subcommand.
+#[derive(clap::Args)]
+struct Rows {
     /// Only the rows with these operations.
     #[arg(long, value_enum, value_delimiter = ',')]
     test: Vec<Test>,
@@ -60,12 +79,23 @@ pub(crate) struct Wanted {
     /// Only the rows with this pipeline: 1 or 16.
     #[arg(long, value_delimiter = ',')]
     pipeline: Vec<usize>,
-    /// Leave out the systems that a part's goals do not refer to.
-    #[arg(long)]
-    brief: bool,
-    /// Also measure the throughput of a proxy that already runs. This OVERWRITES its keys `row:*` and `key:*`. Can be repeated.
-    #[arg(long, value_name = "[NAME=]HOST:PORT", value_parser = named_address)]
-    proxy: Vec<(String, SocketAddr)>,
+}
+
+impl Rows {
+    fn selects(&self, load: &Load) -> bool {
+        among(&self.test, &load.test) && among(&self.clients, &load.clients) && among(&self.pipeline, &load.pipeline)
+    }
+}
+
+/// Returns a load for each combination of operation, client count and pipeline depth, in that order.
+fn combinations(tests: &[Test], clients: &[usize], pipelines: &[usize], bytes: usize, rate: Option<u32>) -> Vec<Load> {
+    let mut loads = Vec::new();
+    for &test in tests {
+        for &clients in clients {
+            loads.extend(pipelines.iter().map(|&pipeline| Load { test, clients, pipeline, bytes, rate }));
+        }
+    }
+    loads
 }
 
 impl Wanted {
@@ -94,21 +124,9 @@ impl Wanted {
             Part::Clean => (&[Test::Clean], &[50, 1000], &[1]),
         };
         let bytes = if part == Part::Large { 4096 } else { SMALL_BYTES };
-        let rate = (part == Part::Clean).then_some(10_000);
-        let mut loads = Vec::new();
-        for &test in tests.iter().filter(|test| among(&self.test, test)) {
-            for &clients in clients.iter().filter(|n| among(&self.clients, n)) {
-                for &pipeline in pipelines.iter().filter(|n| among(&self.pipeline, n)) {
-                    loads.push(Load {
-                        test,
-                        clients,
-                        pipeline,
-                        bytes,
-                        rate,
-                    });
-                }
-            }
-        }
+        let rate = (part == Part::Clean).then_some(RATE);
+        let mut loads = combinations(tests, clients, pipelines, bytes, rate);
+        loads.retain(|load| self.rows.selects(load));
         loads
     }
 }
@@ -149,6 +167,8 @@ pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
     rounds.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
     rounds.swap_remove(rounds.len() / 2)
 }
+
+
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.parse().ok().filter(|s| (0.1..=3600.0).contains(s));

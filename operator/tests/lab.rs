@@ -19,12 +19,11 @@
 //! `OPERATOR_KEEP=1` keeps that directory.
 
 mod host;
-mod isolation;
 mod operator;
 mod process;
 
 pub(crate) use host::{A1, A2, A3, B1, B2, B3, CLIENT, EAST, HOSTS, Host, WEST};
-pub(crate) use isolation::isolated;
+pub(crate) use redoubt_tests::isolated;
 pub(crate) use operator::{Event, Plan, clusters};
 pub(crate) use process::Process;
 

@@ -1,7 +1,7 @@
 //! An ordinary client can load the contents of an RDB file into an empty server, which then holds the same data.
 
 use crate::common;
-use crate::common::{Answer, Client, Server, fill, read};
+use crate::common::{Answer, Client, Server, fill, filled, read};
 use redoubt_rdb::{Item, KeyItem, RdbReader, empty_dump};
 
 /// Writes one key to the server: field by field for a hash whose fields may expire, and otherwise with RESTORE.
@@ -36,15 +36,7 @@ fn give_key(c: &mut Client, key: &KeyItem<'_>) {
 }
 
 fn given(name: &str, small: Option<u32>) {
-    let server = Server::start(name, None, small, &[]);
-    let mut c = server.client();
-    fill::common(&mut c);
-    if fill::has_functions(name) {
-        fill::functions(&mut c);
-    }
-    if fill::has_field_expiry(name) {
-        fill::field_expiry(&mut c);
-    }
+    let server = filled(name, small);
     let rdb = server.save();
     let summary = read(&rdb, 1 << 20);
     let target = Server::start(name, None, None, &[]);

@@ -1,20 +1,6 @@
 //! Tests the files of real servers. Equal data has the same meaning in every encoding, and different data has a different meaning.
 
-use crate::common::{Server, VERSIONS, fill, read};
-
-/// Starts the server `name`, and fills it with every kind of data that it supports.
-fn filled(name: &str, small: Option<u32>) -> Server {
-    let server = Server::start(name, None, small, &[]);
-    let mut c = server.client();
-    fill::common(&mut c);
-    if fill::has_functions(name) {
-        fill::functions(&mut c);
-    }
-    if fill::has_field_expiry(name) {
-        fill::field_expiry(&mut c);
-    }
-    server
-}
+use crate::common::{Server, VERSIONS, fill, filled, read};
 
 /// Asserts that the meaning is the same with default and with other encoding thresholds, also after a load under different thresholds.
 fn same_in_any_encoding(name: &str) {

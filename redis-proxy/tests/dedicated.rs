@@ -61,6 +61,6 @@ async fn a_client_goes_with_its_connection() {
     let mut idle = lab.client().await;
     idle.send("PING\r\n").await;
     idle.expect("+PONG\r\n").await;
-    lab.server.kill().await;
+    lab.server.kill();
     idle.expect_end().await;
 }

@@ -18,60 +18,21 @@ use redoubt_resp::stream::encode_command;
 use redoubt_types::{Offset, ReplId};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-const NAP: Duration = Duration::from_millis(20);
 
 /// A redis-server that is killed on drop.
-struct Server {
-    child: Child,
-    port: u16,
-    _dir: tempfile::TempDir,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
+struct Server(ServerProcess);
 
 impl Server {
     fn start(args: &[&str]) -> Server {
-        // Another process may take the port before the server binds it. The server then exits, and the loop tries another port.
-        for _ in 0..10 {
-            let port = redoubt_env::ports::free_port();
-            let dir = tempfile::tempdir().unwrap();
-            let mut child = Command::new("redis-server")
-                .args(["--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()])
-                .args(args)
-                .current_dir(dir.path())
-                .stdout(Stdio::null())
-                .spawn()
-                .unwrap();
-            for _ in 0..500 {
-                if child.try_wait().unwrap().is_some() {
-                    break;
-                }
-                if TcpStream::connect(("127.0.0.1", port)).is_ok() {
-                    return Server {
-                        child,
-                        port,
-                        _dir: dir,
-                    };
-                }
-                std::thread::sleep(NAP);
-            }
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        panic!("no redis-server came up");
+        Server(ServerProcess::start(REDIS_SERVER, args, None))
     }
 
     fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
+        let stream = TcpStream::connect(("127.0.0.1", self.0.port)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream
     }
@@ -168,7 +129,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
         (request.ask, request.eof, request.psync2),
         (PsyncAsk::Full, true, true)
     );
-    assert_eq!(request.port, Some(server.port));
+    assert_eq!(request.port, Some(server.0.port));
     let mut out = BytesMut::new();
     PsyncAnswer::FullResync {
         replid,
@@ -225,7 +186,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
     let server_info = parse_server(server_info.as_bytes().unwrap()).unwrap();
     assert_eq!(
         (server_info.tcp_port, server_info.unexpected_error_replies),
-        (Some(server.port), Some(0))
+        (Some(server.0.port), Some(0))
     );
     assert!(server_info.version >= (7, 0, 0) && !server_info.loading);
 }

@@ -10,18 +10,33 @@ impl Dice {
         Dice(seed ^ party.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    /// Returns a number below `n`.
-    pub fn roll(&mut self, n: u64) -> u64 {
+    /// Returns the next 64 random bits.
+    pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % n
+        z ^ (z >> 31)
+    }
+
+    /// Returns a number below `n`.
+    pub fn roll(&mut self, n: u64) -> u64 {
+        self.bits() % n
+    }
+
+    /// Returns an index below `len`.
+    pub fn index(&mut self, len: usize) -> usize {
+        self.roll(len as u64) as usize
+    }
+
+    /// Returns true in `n` percent of the calls.
+    pub fn percent(&mut self, n: usize) -> bool {
+        self.index(100) < n
     }
 
     /// Returns a random element of `of`.
     pub fn pick<T: Clone>(&mut self, of: &[T]) -> T {
-        of[self.roll(of.len() as u64) as usize].clone()
+        of[self.index(of.len())].clone()
     }
 
     /// Sleeps for a random time between `ms_min` and `ms_max` milliseconds.

@@ -24,6 +24,7 @@ mod journal;
 mod kinds;
 mod linear;
 mod marker;
+mod namespace;
 mod node_set;
 mod past;
 mod program;
@@ -50,14 +51,16 @@ pub use journal::{contains, served, take_over_and_write};
 pub use kinds::{run, write_all_types};
 pub use linear::{Did, Operation, is_linearizable};
 pub use marker::Marker;
+pub use namespace::{in_private_network, isolated, run_again};
 pub use node_set::NodeSet;
 pub use past::{assert_any_moment_is_restored, restore};
 pub use program::{Program, binary, on_path, redoubt, redoubt_in};
 pub use raw::Raw;
 pub use redoubt_env::planted::assert_catches;
 pub use redoubt_env::ports::{free_address, free_base, free_port};
+pub use redoubt_test_server::REDIS_SERVER;
 pub use scrape::Scrape;
-pub use server::{REDIS_SERVER, Server, config_set, connect, info_field, try_connect, try_connect_as};
+pub use server::{Server, config_set, connect, info_field, try_connect, try_connect_as};
 pub use tokens::{Outcome, Tokens};
 pub use usage::Usage;
 pub use versions::{bloom, stock};
@@ -83,4 +86,12 @@ where
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
+}
+
+/// Returns `Err(error)` unless `condition` holds. It turns a condition into a check for [`eventually`].
+///
+/// # Errors
+/// When `condition` is false.
+pub fn ensure<E>(condition: bool, error: E) -> Result<(), E> {
+    if condition { Ok(()) } else { Err(error) }
 }

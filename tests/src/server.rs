@@ -2,19 +2,14 @@
 
 use redis::aio::MultiplexedConnection;
 use std::path::Path;
-use std::process::Stdio;
+use redoubt_test_server::ServerProcess;
 use std::time::Duration;
-use tokio::process::{Child, Command};
-
-/// The default server, which is found on the PATH.
-pub const REDIS_SERVER: &str = "redis-server";
 
 /// A running redis-server. Dropping the handle kills it.
 pub struct Server {
     /// Its port on loopback.
     pub port: u16,
-    child: Child,
-    _dir: tempfile::TempDir,
+    process: ServerProcess,
 }
 
 impl Server {
@@ -36,26 +31,10 @@ impl Server {
 
     /// Starts an empty server from `program`, and gives its default user `password`.
     pub async fn start_with_password(program: &Path, args: &[&str], password: &str) -> Server {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let port = redoubt_env::ports::free_port();
         let password_args: &[&str] = &["--requirepass", password][..if password.is_empty() { 0 } else { 2 }];
-        let child = Command::new(program)
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
-            .arg("--dir")
-            .arg(dir.path())
-            .args(args)
-            .args(password_args)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap_or_else(|e| panic!("{} does not start: {e}", program.display()));
-        let server = Server {
-            port,
-            child,
-            _dir: dir,
-        };
+        let process = ServerProcess::spawn(program, &[args, password_args].concat(), None);
+        let port = process.port;
+        let server = Server { port, process };
         crate::eventually("the server answers", Duration::from_secs(10), || async {
             let mut conn = try_connect_as(server.port, "", password).await?;
             redis::cmd("PING").query_async::<String>(&mut conn).await
@@ -71,7 +50,7 @@ impl Server {
 
     /// Returns the process id.
     pub fn pid(&self) -> u32 {
-        self.child.id().expect("the server runs")
+        self.process.pid()
     }
 
     /// Connects to the server.

@@ -1,7 +1,7 @@
 //! Sends bad input to the RESP ports: garbage, oversized lengths and nested arrays. Each input gets a clear error. The cluster under load
 //! loses no write, restarts no process and keeps its memory bounded.
 
-use redoubt_tests::{Abused, Raw, assert_catches, connect, eventually, info_field};
+use redoubt_tests::{Abused, Dice, Raw, assert_catches, connect, eventually, info_field};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -18,14 +18,8 @@ const DEAF_REPLICA_MAX: u64 = 6 << 20;
 
 /// Returns pseudo-random bytes for a seed (splitmix64).
 fn garbage(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed;
-    let mut word = || {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)).to_le_bytes()
-    };
+    let mut dice = Dice::new(seed, 0);
+    let mut word = || dice.bits().to_le_bytes();
     (0..len.div_ceil(8)).flat_map(|_| word()).take(len).collect()
 }
 

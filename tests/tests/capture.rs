@@ -255,7 +255,7 @@ async fn h12_the_master_is_never_told_that_more_is_held_than_is_committed() {
 async fn h12_clients_are_held_back_while_capture_is_down() {
     let mut station = Station::new().await;
     assert!(!*station.session.pressure.watch().borrow());
-    station.server.kill().await;
+    station.server.kill();
     let mut pressure = station.session.pressure.watch();
     station
         .env
@@ -312,7 +312,7 @@ async fn what_the_master_sent_before_it_ended_is_committed_when_the_proxy_stops(
     let mut writer = station.server.control(&station.env).await;
     effects_of(&mut writer, 3).await;
     let end = station.offset().await;
-    station.server.kill().await;
+    station.server.kill();
     station.stop();
     assert_eq!(station.ended().await, EndReason::Shutdown);
     assert_eq!(station.client.describe(SOON).await.unwrap().position.tail, end);

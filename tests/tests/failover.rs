@@ -2,9 +2,7 @@
 //! under a new epoch. No write that was acknowledged or read is lost.
 
 use redoubt_client::Description;
-use redoubt_tests::{
-    DevCluster, Marker, Options, Tokens, assert_catches, connect, eventually, info_field, wait_equal,
-};
+use redoubt_tests::{DevCluster, Dice, Marker, Options, Tokens, assert_catches, connect, eventually, info_field, wait_equal};
 use redoubt_types::Epoch;
 use rustix::process::Signal;
 use std::sync::Arc;
@@ -334,14 +332,9 @@ enum Round {
 }
 
 /// Returns `count` random rounds. The same seed gives the same rounds (splitmix64).
-fn random_rounds(mut seed: u64, count: usize) -> Vec<Round> {
-    let mut next = |below: u64| {
-        seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = seed;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % below
-    };
+fn random_rounds(seed: u64, count: usize) -> Vec<Round> {
+    let mut dice = Dice::new(seed, 0);
+    let mut next = |below| dice.roll(below);
     let mut round = || {
         let victim = match next(4) {
             0 => Victim::Master,

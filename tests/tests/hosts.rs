@@ -298,7 +298,7 @@ async fn assert_equal_to_the_journal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
-    if !net::is_given("whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past") {
+    if !redoubt_tests::in_private_network() {
         return;
     }
     let number = |name: &str| std::env::var(name).ok().map(|n| n.parse::<u64>().unwrap());

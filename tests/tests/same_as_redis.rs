@@ -97,7 +97,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
         let step = match blocked.first() {
             // Unblock a client that has waited for a while.
             Some(c) if blocked.len() > 2 || generator.dice.percent(3) => Step::unblock(*c, both.states()[0]),
-            _ if !both.states()[0].in_multi && generator.dice.roll(200) == 0 => generator.kill(),
+            _ if !both.states()[0].in_multi && generator.dice.index(200) == 0 => generator.kill(),
             _ => generator.step(&both.states(), |c| both.may_send(c)),
         };
         let connection = step.connection;

@@ -68,7 +68,7 @@ fn parts(cluster: &DevCluster) -> Vec<String> {
 
 #[tokio::test]
 async fn h04_a_base_that_does_not_fit_leaves_the_room_to_writes() {
-    if !is_given_disks("h04_a_base_that_does_not_fit_leaves_the_room_to_writes") {
+    if !is_given_disks() {
         return;
     }
     let mut cluster = on_disks_of(128).await;
@@ -112,7 +112,7 @@ async fn h04_a_base_that_does_not_fit_leaves_the_room_to_writes() {
 
 #[tokio::test]
 async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
-    if !is_given_disks("h04_nodes_start_and_trim_on_disks_that_others_have_filled") {
+    if !is_given_disks() {
         return;
     }
     let mut cluster = on_disks_of(96).await;
@@ -160,7 +160,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
 
 #[tokio::test]
 async fn h04_three_times_what_a_disk_holds_is_written_to_it() {
-    if !is_given_disks("h04_three_times_what_a_disk_holds_is_written_to_it") {
+    if !is_given_disks() {
         return;
     }
     let mut cluster = on_disks_of(64).await;

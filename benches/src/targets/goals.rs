@@ -1,6 +1,6 @@
 //! The table that compares figures with their goals.
 
-use crate::stock::markdown;
+use super::markdown;
 use comfy_table::Table;
 
 pub(super) struct Goals(Table);

@@ -3,11 +3,10 @@
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
 use super::throughput::{appends_row, appends_table, costs_row, costs_table};
-use super::{Part, Wanted, median};
+use super::{Kind, Part, System, Wanted, markdown, median};
 use crate::append::Bare;
 use crate::load::{Run, ms};
 use crate::nodes::{drive, entry};
-use crate::stock::{Kind, System, markdown};
 use redoubt_tests::free_base;
 
 /// The goal for one client's SET, as a multiple of a bare quorum append plus a plain SET.
@@ -19,7 +18,7 @@ pub(super) const SET_OVERHEAD_BYTES: usize = 44;
 
 pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     let mut bare = Bare::start(free_base()).await;
-    let mut lineup = Lineup::start(wanted, &[Kind::Stock, Kind::Shared], Vec::new()).await;
+    let mut lineup = Lineup::start(wanted.rounds.get(), &[Kind::Stock, Kind::Shared], Vec::new()).await;
     for load in wanted.loads(Part::OneClient) {
         let (payload, mut appends) = (entry(load.bytes + SET_OVERHEAD_BYTES), Vec::new());
         let round = async |system: &mut System| {
@@ -48,7 +47,7 @@ pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(),
 
 pub(super) async fn clean_reads(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     let kinds = [Kind::Twemproxy, Kind::Shared];
-    let mut lineup = Lineup::start(wanted, &kinds, Vec::new()).await;
+    let mut lineup = Lineup::start(wanted.rounds.get(), &kinds, Vec::new()).await;
     let mut table = markdown(["load", "twemproxy", "Redoubt"]);
     let p99 = |run: &Run| ms(&run.gets, 0.99);
     for load in wanted.loads(Part::Clean) {

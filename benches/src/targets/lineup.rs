@@ -1,8 +1,7 @@
 //! The systems of one part. They take turns round by round, so that a slow moment of the machine affects all of them.
 
-use super::{Wanted, median};
-use crate::load::{Crowd, Load, Run, Spell};
-use crate::stock::{Kind, System};
+use super::{Kind, System, median};
+use crate::load::{Crowd, Load, Run, Spell, Test};
 use futures_util::future::join_all;
 use redoubt_client::Client;
 use redoubt_types::Offset;
@@ -23,12 +22,12 @@ pub(super) struct Lineup {
 
 impl Lineup {
     /// Starts the systems. Redoubt's programs get the variables `env`.
-    pub(super) async fn start(wanted: &Wanted, kinds: &[Kind], env: Vec<(&'static str, String)>) -> Lineup {
+    pub(super) async fn start(rounds: usize, kinds: &[Kind], env: Vec<(&'static str, String)>) -> Lineup {
         let systems = join_all(kinds.iter().map(|kind| System::start_in(*kind, env.clone()))).await;
         Lineup {
             systems,
             env,
-            rounds: wanted.rounds.get(),
+            rounds,
         }
     }
 
@@ -48,7 +47,7 @@ impl Lineup {
                 {
                     *system = System::start_in(system.kind, self.env.clone()).await;
                 }
-                if crate::stock::is_measured(system.kind, load) {
+                if is_measured(system.kind, load) {
                     all.entry(system.kind).or_default().push(round(system).await?);
                 }
             }
@@ -58,18 +57,39 @@ impl Lineup {
             .map(|(kind, rounds)| (kind, median(rounds, &figure)))
             .collect())
     }
+
+    /// Shuts the systems down cleanly.
+    pub(super) async fn stop(self) {
+        for system in self.systems {
+            system.stop().await;
+        }
+    }
+}
+
+/// Whether this load is measured on this system.
+fn is_measured(kind: Kind, load: Load) -> bool {
+    match load.test {
+        Test::Get | Test::Clean => !kind.reads_as_stock(),
+        Test::Set | Test::Mix => true,
+    }
 }
 
 /// Runs one round of the built-in generator.
 pub(super) async fn measure(system: &mut System, load: Load, spell: Spell) -> Result<Run, String> {
-    let target = system.target(load.bytes).await;
-    let crowd = Crowd::connect(target.address, load.clients).await;
-    tokio::time::sleep(SETTLE).await;
-    let (run, ()) = crowd.work(load, target, spell, &system.processes(), || ()).await;
+    let run = measure_unchecked(system, load, spell).await;
     match &run.first_wrong {
         Some(wrong) => Err(format!("{}: {}: {wrong}", system.kind.name(), load.name())),
         None => Ok(run),
     }
+}
+
+/// Like [`measure`], but leaves wrong replies to the caller.
+pub(super) async fn measure_unchecked(system: &mut System, load: Load, spell: Spell) -> Run {
+    let target = system.target(load.bytes).await;
+    let crowd = Crowd::connect(target.address, load.clients).await;
+    tokio::time::sleep(SETTLE).await;
+    let (run, ()) = crowd.work(load, target, spell, &system.processes(), || ()).await;
+    run
 }
 
 pub(super) async fn tail(journal: &Client) -> Result<Offset, String> {

@@ -5,9 +5,8 @@
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
-use super::{Part, Wanted};
+use super::{GENERATOR, Kind, Part, System, Wanted, markdown};
 use crate::load::Run;
-use crate::stock::{GENERATOR, Kind, System, markdown};
 use crate::threads::ThreadUse;
 
 const PROXY_THREADS: usize = 4;
@@ -20,7 +19,7 @@ const SHOWN_US_MIN: f64 = 0.05;
 
 pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     let env = vec![("REDOUBT_PROXY_THREADS", PROXY_THREADS.to_string())];
-    let mut lineup = Lineup::start(wanted, &[Kind::Stock, Kind::Shared], env).await;
+    let mut lineup = Lineup::start(wanted.rounds.get(), &[Kind::Stock, Kind::Shared], env).await;
     let mut table = markdown([
         "load",
         "system",

@@ -2,10 +2,9 @@
 
 use super::latency::SET_OVERHEAD_BYTES;
 use super::lineup::measure;
-use super::{Part, Wanted, median};
+use super::{Kind, Part, System, Wanted, markdown, median};
 use crate::load::{Load, Test, ms};
 use crate::nodes::{Nodes, drive, entry};
-use crate::stock::{Kind, System, markdown};
 use redoubt_tests::free_base;
 
 pub(super) async fn run(wanted: &Wanted) -> Result<(), String> {

@@ -2,9 +2,8 @@
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure, tail};
-use super::{Part, Wanted};
+use super::{GENERATOR, Kind, Part, System, Wanted, markdown};
 use crate::load::{Load, Run, Spell, Test, ms, redis_benchmark};
-use crate::stock::{GENERATOR, Kind, System, markdown};
 use crate::threads::sum;
 use comfy_table::Table;
 use redoubt_client::TailEvent;
@@ -32,7 +31,7 @@ fn goal(load: Load) -> f64 {
 
 pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy, Kind::Wait]);
-    let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
+    let mut lineup = Lineup::start(wanted.rounds.get(), &rates.kinds, Vec::new()).await;
     let (mut costs, mut appends) = (costs_table(), appends_table());
     for load in wanted.loads(Part::Throughput) {
         let round = async |system: &mut System| count_appends(system, load, wanted.spell(load)).await;
@@ -56,7 +55,7 @@ pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), Stri
 pub(super) async fn by_redis_benchmark(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     // `redis-benchmark` can't send a WAIT after each SET.
     let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy]);
-    let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
+    let mut lineup = Lineup::start(wanted.rounds.get(), &rates.kinds, Vec::new()).await;
     for load in wanted.loads(Part::RedisBenchmark) {
         let mut latest = BTreeMap::new();
         let round = async |system: &mut System| {
@@ -83,7 +82,7 @@ pub(super) async fn by_redis_benchmark(wanted: &Wanted, goals: &mut Goals) -> Re
 
 pub(super) async fn large(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
     let mut rates = Rates::new(wanted, Kind::Twemproxy, &[]);
-    let mut lineup = Lineup::start(wanted, &rates.kinds, Vec::new()).await;
+    let mut lineup = Lineup::start(wanted.rounds.get(), &rates.kinds, Vec::new()).await;
     let mut costs = costs_table();
     for load in wanted.loads(Part::Large) {
         let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;

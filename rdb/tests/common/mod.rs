@@ -8,10 +8,10 @@
 pub mod fill;
 
 use redoubt_rdb::{RdbReader, Summary};
+use redoubt_test_server::ServerProcess;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -135,59 +135,19 @@ impl Client {
 
 /// A server process that is killed on drop.
 pub struct Server {
-    child: Child,
+    process: ServerProcess,
     pub port: u16,
-    pub dir: tempfile::TempDir,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Server {
     /// Starts the server `name` on a copy of the file `rdb`, if any. `small` limits the number of elements in a packed encoding.
     pub fn start(name: &str, rdb: Option<&[u8]>, small: Option<u32>, args: &[&str]) -> Server {
-        // Another process may take the port before the server binds it. The server then exits, and the loop tries another port.
-        for _ in 0..10 {
-            let port = redoubt_env::ports::free_port();
-            let dir = tempfile::tempdir().unwrap();
-            if let Some(rdb) = rdb {
-                std::fs::write(dir.path().join("dump.rdb"), rdb).unwrap();
-            }
-            let mut command = Command::new(program(name));
-            command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()]);
-            command.args(["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"]);
-            if let Some(small) = small {
-                command.args(thresholds(name, small));
-            }
-            let log = std::fs::File::create(dir.path().join("log")).unwrap();
-            command
-                .args(args)
-                .current_dir(dir.path())
-                .stdout(log)
-                .stderr(Stdio::null());
-            let mut child = command.spawn().unwrap();
-            for _ in 0..1500 {
-                if child.try_wait().unwrap().is_some() {
-                    break;
-                }
-                if loaded(port) {
-                    return Server { child, port, dir };
-                }
-                std::thread::sleep(NAP);
-            }
-            let _ = child.kill();
-            let _ = child.wait();
-            let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
-            assert!(
-                log.contains("ddress already in use"),
-                "{name} did not come up:\n{log}"
-            );
-        }
-        panic!("no port for {name}");
+        let mut all = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
+        all.extend(small.into_iter().flat_map(|small| thresholds(name, small)));
+        all.extend(args.iter().map(|arg| (*arg).to_owned()));
+        let process = ServerProcess::start(program(name), &all, rdb);
+        let port = process.port;
+        Server { process, port }
     }
 
     pub fn client(&self) -> Client {
@@ -199,17 +159,22 @@ impl Server {
     /// Runs SAVE and returns the RDB file.
     pub fn save(&self) -> Vec<u8> {
         self.client().run("SAVE");
-        std::fs::read(self.dir.path().join("dump.rdb")).unwrap()
+        self.process.rdb()
     }
 }
 
-/// Whether the server on `port` answers, and has loaded its file.
-fn loaded(port: u16) -> bool {
-    let Ok(stream) = TcpStream::connect(("127.0.0.1", port)) else {
-        return false;
-    };
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    Client(BufReader::new(stream)).ask(&["PING"]) == Answer::Text(b"PONG".to_vec())
+/// Starts the server `name`, and fills it with every kind of data that it supports.
+pub fn filled(name: &str, small: Option<u32>) -> Server {
+    let server = Server::start(name, None, small, &[]);
+    let mut c = server.client();
+    fill::common(&mut c);
+    if fill::has_functions(name) {
+        fill::functions(&mut c);
+    }
+    if fill::has_field_expiry(name) {
+        fill::field_expiry(&mut c);
+    }
+    server
 }
 
 /// Returns the flags that limit packed encodings to `small` elements.

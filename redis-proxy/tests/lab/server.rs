@@ -6,34 +6,31 @@ use redoubt_env::Env;
 use redoubt_proxy::upstream::{Control, Upstream};
 use redoubt_resp::info::{parse_info, parse_replication};
 use redoubt_types::Offset;
-use std::path::Path;
-use std::process::Stdio;
+use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, Command};
+
+/// The server's flags, separated by spaces.
+const FLAGS: &str = "--appendonly no --enable-debug-command local --lua-time-limit 20 --repl-diskless-sync-delay 0 --repl-backlog-ttl 0";
 
 /// A redis-server that is killed on drop.
 pub(crate) struct Server {
-    child: Child,
+    process: ServerProcess,
     pub(crate) addr: String,
-    dir: TempDir,
 }
 
 impl Server {
     pub(crate) async fn start(env: &Env) -> Self {
-        let addr = redoubt_env::ports::free_address();
-        let dir = TempDir::new().unwrap();
-        let child = spawn(&addr, dir.path());
-        let server = Server { child, addr, dir };
+        let process = ServerProcess::spawn(REDIS_SERVER, &Vec::from_iter(FLAGS.split(' ')), None);
+        let addr = format!("127.0.0.1:{}", process.port);
+        let server = Server { process, addr };
         server.become_ready(env).await;
         server
     }
 
     /// Kills the server and starts another at the same address, which begins empty.
     pub(crate) async fn replace(&mut self, env: &Env) {
-        self.kill().await;
-        self.child = spawn(&self.addr, self.dir.path());
+        self.process.respawn(&Vec::from_iter(FLAGS.split(' ')));
         self.become_ready(env).await;
     }
 
@@ -114,28 +111,7 @@ impl Server {
             .offset
     }
 
-    pub(crate) async fn kill(&mut self) {
-        self.child.kill().await.unwrap();
+    pub(crate) fn kill(&mut self) {
+        self.process.kill();
     }
-}
-
-fn spawn(addr: &str, dir: &Path) -> Child {
-    let port = addr.rsplit(':').next().unwrap();
-    let mut command = Command::new("redis-server");
-    command.args([
-        "--port",
-        port,
-        "--bind",
-        "127.0.0.1",
-        "--save",
-        "",
-        "--appendonly",
-        "no",
-        "--dir",
-    ]);
-    command
-        .arg(dir)
-        .args(["--enable-debug-command", "local", "--lua-time-limit", "20"]);
-    command.args(["--repl-diskless-sync-delay", "0", "--repl-backlog-ttl", "0"]);
-    command.stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap()
 }

@@ -378,7 +378,7 @@ async fn when_the_server_dies_what_is_held_is_delivered_if_it_gets_committed() {
     lab.write(&mut client, "SET k v\r\n").await;
     client.expect_silence().await;
     let end = lab.offset().await;
-    lab.server.kill().await;
+    lab.server.kill();
     client.expect_silence().await;
     lab.commit(end);
     client.expect("+OK\r\n").await;

@@ -1,45 +1,24 @@
 //! Runs stock redis-servers on loopback, each in a temporary directory. Dropping a server kills its process.
 
-use redoubt_env::ports::free_port;
+use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 use std::process::Stdio;
 use std::time::Duration;
-use tempfile::TempDir;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 /// A running redis-server. Dropping it kills the process and removes its files.
 pub struct Redis {
     pub port: u16,
-    child: Child,
-    dir: TempDir,
+    process: ServerProcess,
 }
 
 impl Redis {
     /// Starts a server with further command-line `args`, and waits until it answers.
     pub async fn start(args: &[&str]) -> Redis {
-        let dir = tempfile::tempdir().unwrap();
-        let port = free_port();
-        let child = Self::spawn(&dir, port, args);
-        let redis = Redis { port, child, dir };
+        let process = ServerProcess::spawn(REDIS_SERVER, args, None);
+        let port = process.port;
+        let redis = Redis { port, process };
         redis.wait_answers().await;
         redis
-    }
-
-    fn spawn(dir: &TempDir, port: u16, args: &[&str]) -> Child {
-        Command::new("redis-server")
-            .args([
-                "--port",
-                &port.to_string(),
-                "--bind",
-                "127.0.0.1",
-                "--logfile",
-                "redis.log",
-            ])
-            .args(["--dir", dir.path().to_str().unwrap()])
-            .args(args)
-            .stdout(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap()
     }
 
     async fn wait_answers(&self) {
@@ -52,15 +31,17 @@ impl Redis {
     /// Saves and stops the server, and starts it again on the same files.
     pub async fn restart(&mut self, args: &[&str]) {
         self.call(&["SHUTDOWN", "SAVE"]).await;
-        self.child.wait().await.unwrap();
-        self.child = Self::spawn(&self.dir, self.port, args);
+        while !self.process.has_exited() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        self.process.respawn(args);
         self.wait_answers().await;
     }
 
     /// Runs SAVE and returns the RDB file.
     pub async fn rdb(&self) -> Vec<u8> {
         assert_eq!(self.call(&["SAVE"]).await, "OK");
-        std::fs::read(self.dir.path().join("dump.rdb")).unwrap()
+        self.process.rdb()
     }
 
     /// Runs one command and returns what redis-cli prints.
@@ -108,7 +89,7 @@ impl Redis {
 
     /// Returns the server's log.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("redis.log")).unwrap_or_default()
+        self.process.log()
     }
 }
 

@@ -3,7 +3,8 @@
 use super::grammar::{Argument, Command, Kind};
 use super::rules;
 use super::special;
-use super::values::{self, Dice, Learned};
+use super::values::{self, Learned};
+use redoubt_tests::Dice;
 use std::collections::BTreeMap;
 
 /// One command as it is sent.
@@ -90,7 +91,7 @@ impl Generator {
         if self.dice.percent(20) {
             say("TYPE pubsub");
         } else {
-            say(self.dice.one(&[
+            say(self.dice.pick(&[
                 "ID",
                 "ID",
                 "ID",
@@ -155,7 +156,7 @@ impl Generator {
         Generator {
             weights: commands.iter().map(|(_, w)| w).sum(),
             commands,
-            dice: Dice(seed),
+            dice: Dice::new(seed, 0),
             learned: Learned::default(),
             numkeys: None,
             together: None,
@@ -175,9 +176,9 @@ impl Generator {
     pub(crate) fn step(&mut self, states: &[State], may_send: impl Fn(usize) -> bool) -> Step {
         let connection = loop {
             let c = if self.dice.percent(50) {
-                self.dice.roll(SUBSCRIBERS)
+                self.dice.index(SUBSCRIBERS)
             } else {
-                self.dice.roll(CONNECTIONS)
+                self.dice.index(CONNECTIONS)
             };
             if may_send(c) {
                 break c;
@@ -198,15 +199,15 @@ impl Generator {
             self.without_replies(&mut step);
             return step;
         }
-        let length = match self.dice.roll(10) {
-            0..2 => 1 + self.dice.roll(3),
-            2..6 => 5 + self.dice.roll(25),
-            _ => 20 + self.dice.roll(60),
+        let length = match self.dice.index(10) {
+            0..2 => 1 + self.dice.index(3),
+            2..6 => 5 + self.dice.index(25),
+            _ => 20 + self.dice.index(60),
         };
         while step.commands.len() < length {
-            if self.dice.roll(500) == 0 {
+            if self.dice.index(500) == 0 {
                 let mut bad = Sent::new("", Vec::new());
-                bad.raw = Some(WRONG[self.dice.roll(WRONG.len())]);
+                bad.raw = Some(WRONG[self.dice.index(WRONG.len())]);
                 step.commands.push(bad);
                 break;
             }
@@ -257,7 +258,7 @@ impl Generator {
 
     fn draw(&mut self, connection: usize) -> Command {
         loop {
-            let mut at = self.dice.roll(self.weights);
+            let mut at = self.dice.index(self.weights);
             let found = self.commands.iter().find(|(_, weight)| {
                 let here = at < *weight;
                 at = at.wrapping_sub(*weight);
@@ -303,7 +304,7 @@ impl Generator {
                 continue;
             }
             let mut times = if argument.multiple {
-                1 + self.dice.roll(3)
+                1 + self.dice.index(3)
             } else {
                 1
             };
@@ -329,7 +330,7 @@ impl Generator {
                 match argument.kind {
                     Kind::Token => {}
                     Kind::OneOf => {
-                        let chosen = &argument.inner[self.dice.roll(argument.inner.len())];
+                        let chosen = &argument.inner[self.dice.index(argument.inner.len())];
                         let chosen = Argument {
                             optional: false,
                             ..chosen.clone()
@@ -338,7 +339,7 @@ impl Generator {
                     }
                     Kind::Block => self.arguments(command, &argument.inner, out),
                     Kind::Integer if argument.name == "numkeys" => {
-                        let n = self.dice.roll(3) + usize::from(!command.name.contains("eval"));
+                        let n = self.dice.index(3) + usize::from(!command.name.contains("eval"));
                         let told = if self.dice.percent(3) {
                             "-1".to_owned()
                         } else {
@@ -359,20 +360,20 @@ impl Generator {
             args.truncate(words);
             return;
         }
-        let at = words + self.dice.roll(args.len() - words + 1);
-        match self.dice.roll(4) {
+        let at = words + self.dice.index(args.len() - words + 1);
+        match self.dice.index(4) {
             0 => args.truncate(at),
             1 if at < args.len() => drop(args.remove(at)),
             2 if at < args.len() => args.insert(at, args[at].clone()),
-            _ => args.push(self.dice.one(&["extra", "-1", "NX", ""]).into()),
+            _ => args.push(self.dice.pick(&["extra", "-1", "NX", ""]).into()),
         }
     }
 
     /// Adds commands that recreate a key with some data.
     fn make(&mut self, to: &mut Vec<Sent>) {
-        let n = self.dice.roll(3);
+        let n = self.dice.index(3);
         let key = |kind: &str| format!("{kind}:{n}");
-        let made: &[&[&str]] = match self.dice.roll(10) {
+        let made: &[&[&str]] = match self.dice.index(10) {
             0 => &[&["SET", "s", "10"], &["APPEND", "s", "1"]],
             1 => &[&["RPUSH", "l", "a", "b", "c", "10", "7", "a"]],
             2 => &[&["HSET", "h", "f0", "1", "f1", "two", "f2", "3.5"]],
@@ -439,7 +440,7 @@ impl Generator {
             to.push(Sent::new("watch", vec![b"WATCH".to_vec(), key]));
         }
         to.push(Sent::of(&["MULTI"]));
-        for _ in 0..1 + self.dice.roll(6) {
+        for _ in 0..1 + self.dice.index(6) {
             let command = self.draw(0);
             if command.group == "transactions" || ["quit", "reset", "hello"].contains(&command.name.as_str())
             {
@@ -451,7 +452,7 @@ impl Generator {
             }
             push(sent, to);
         }
-        to.push(Sent::of(&[self.dice.one(&["EXEC", "EXEC", "EXEC", "DISCARD"])]));
+        to.push(Sent::of(&[self.dice.pick(&["EXEC", "EXEC", "EXEC", "DISCARD"])]));
     }
 
     /// Adds a pipeline in which some replies are suppressed.
@@ -459,7 +460,7 @@ impl Generator {
         let off = self.dice.percent(50);
         step.commands
             .push(Sent::of(&["CLIENT", "REPLY", if off { "OFF" } else { "SKIP" }]));
-        let wanted = if off { 1 + self.dice.roll(20) } else { 1 };
+        let wanted = if off { 1 + self.dice.index(20) } else { 1 };
         for _ in 0..wanted {
             let command = loop {
                 let command = self.draw(0);

@@ -1,7 +1,8 @@
 //! Generates arguments for commands whose grammar does not describe them well enough.
 
 use super::generate::{CONNECTIONS, Generator};
-use super::values::{self, Dice};
+use super::values;
+use redoubt_tests::Dice;
 
 /// Returns a placeholder for the id of connection `n`. Each server assigns a different id.
 pub(crate) fn id_of(n: usize) -> Vec<u8> {
@@ -13,7 +14,7 @@ pub(crate) fn any_id(dice: &mut Dice) -> Vec<u8> {
     if dice.percent(30) {
         b"999999999".to_vec()
     } else {
-        id_of(dice.roll(CONNECTIONS))
+        id_of(dice.index(CONNECTIONS))
     }
 }
 
@@ -30,7 +31,7 @@ pub(crate) fn is_id(arg: &[u8]) -> Option<usize> {
 pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<Vec<u8>>> {
     let dice = &mut generator.dice;
     let words = match command {
-        "config|set" => dice.one(&[
+        "config|set" => dice.pick(&[
             "list-max-listpack-size 3",
             "list-max-listpack-size -2",
             "hash-max-listpack-entries 2",
@@ -56,7 +57,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "client-output-buffer-limit replica",
             "requirepass secret",
         ]),
-        "config|get" => dice.one(&[
+        "config|get" => dice.pick(&[
             "maxmemory",
             "*-entries",
             "databases",
@@ -64,7 +65,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "x",
             "",
         ]),
-        "client|kill" => dice.one(&[
+        "client|kill" => dice.pick(&[
             "TYPE replica",
             "TYPE normal",
             "TYPE nosuch",
@@ -82,8 +83,8 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "NOSUCH 1",
             "",
         ]),
-        "client|list" => dice.one(&["", "TYPE normal", "ID 1 2 3", "TYPE nosuch"]),
-        "hello" => dice.one(&[
+        "client|list" => dice.pick(&["", "TYPE normal", "ID 1 2 3", "TYPE nosuch"]),
+        "hello" => dice.pick(&[
             "",
             "2",
             "2",
@@ -95,9 +96,9 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "3 AUTH default any",
             "3 AUTH nobody x",
         ]),
-        "auth" => dice.one(&["x", "default x", "nobody x", ""]),
-        "select" => dice.one(&["0", "0", "0", "0", "0", "1", "2", "15", "16", "-1", "x", ""]),
-        "command|getkeys" | "command|getkeysandflags" => dice.one(&[
+        "auth" => dice.pick(&["x", "default x", "nobody x", ""]),
+        "select" => dice.pick(&["0", "0", "0", "0", "0", "1", "2", "15", "16", "-1", "x", ""]),
+        "command|getkeys" | "command|getkeysandflags" => dice.pick(&[
             "SET a b",
             "MSET a b c d",
             "EVAL x 2 a b c",
@@ -109,14 +110,14 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "SORT a BY b STORE c",
         ]),
         "migrate" => "127.0.0.1 1 s:0 0 10",
-        "acl|setuser" => dice.one(&[
+        "acl|setuser" => dice.pick(&[
             "alice on nopass ~* +@all",
             "alice >pw -@all",
             "alice x",
             "default on",
             "",
         ]),
-        "acl|deluser" => dice.one(&[
+        "acl|deluser" => dice.pick(&[
             "alice",
             "alice nobody",
             "alice default",
@@ -124,22 +125,22 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
             "alice a b c d e f g h default",
             "",
         ]),
-        "acl|dryrun" => dice.one(&["default get a", "nobody get a", "default nosuch", "default get"]),
+        "acl|dryrun" => dice.pick(&["default get a", "nobody get a", "default nosuch", "default get"]),
         "module|load" | "module|loadex" => "/nosuch.so",
         "module|unload" => "nosuch",
-        "shutdown" => dice.one(&["", "NOSAVE", "SAVE", "ABORT"]),
+        "shutdown" => dice.pick(&["", "NOSAVE", "SAVE", "ABORT"]),
         // No variant waits for long, because the plain server has no replica.
-        "wait" => dice.one(&["0 0", "0 10", "-1 0", "x 1", "0 x", "0 -1", "1"]),
-        "replicaof" | "slaveof" => dice.one(&["NO ONE", "127.0.0.1 1"]),
+        "wait" => dice.pick(&["0 0", "0 10", "-1 0", "x 1", "0 x", "0 -1", "1"]),
+        "replicaof" | "slaveof" => dice.pick(&["NO ONE", "127.0.0.1 1"]),
         "client|tracking" => return Some(tracking(dice)),
         "client|unblock" => {
             let mut args = vec![any_id(dice)];
-            args.extend(split(dice.one(&["", "TIMEOUT", "ERROR", "x"])));
+            args.extend(split(dice.pick(&["", "TIMEOUT", "ERROR", "x"])));
             return Some(args);
         }
         "debug" | "pfdebug" => {
             let word = if command == "debug" {
-                dice.one(&[
+                dice.pick(&[
                     "OBJECT",
                     "DIGEST",
                     "DIGEST-VALUE",
@@ -151,7 +152,7 @@ pub(crate) fn arguments(generator: &mut Generator, command: &str) -> Option<Vec<
                     "",
                 ])
             } else {
-                dice.one(&["ENCODING", "GETREG", "DECODE", "TODENSE", "x"])
+                dice.pick(&["ENCODING", "GETREG", "DECODE", "TODENSE", "x"])
             };
             let mut args = split(word);
             if ["OBJECT", "DIGEST-VALUE"].contains(&word) || command == "pfdebug" {
@@ -178,16 +179,16 @@ fn split(words: &str) -> Vec<Vec<u8>> {
 /// Returns arguments for `CLIENT TRACKING`. It omits BCAST, whose invalidations come once per iteration of the server's loop and so depend
 /// on timing.
 fn tracking(dice: &mut Dice) -> Vec<Vec<u8>> {
-    let mut args = split(dice.one(&["ON", "ON", "OFF", "x"]));
+    let mut args = split(dice.pick(&["ON", "ON", "OFF", "x"]));
     if dice.percent(40) {
         args.push(b"REDIRECT".to_vec());
         args.push(if dice.percent(80) {
-            id_of(dice.roll(CONNECTIONS))
+            id_of(dice.index(CONNECTIONS))
         } else {
             b"999999".to_vec()
         });
     }
-    args.extend(split(dice.one(&[
+    args.extend(split(dice.pick(&[
         "",
         "",
         "OPTIN",
@@ -242,7 +243,7 @@ pub(crate) fn settle_entry(dice: &mut Dice, n: u64, args: &mut [Vec<u8>]) {
     if let Some(id) = args.get_mut(at)
         && (id == b"*" || dice.percent(60))
     {
-        *id = format!("{}-{}", 60 + n, dice.one(&["0", "1", "*"])).into_bytes();
+        *id = format!("{}-{}", 60 + n, dice.pick(&["0", "1", "*"])).into_bytes();
     }
 }
 
@@ -253,7 +254,7 @@ pub(crate) fn settle(dice: &mut Dice, command: &str, args: &mut Vec<Vec<u8>>) {
     let by_lex = args.iter().any(|a| a.eq_ignore_ascii_case(b"bylex"));
     if command.contains("lex") || by_lex {
         let key = 1 + usize::from(command == "zrangestore");
-        args[key] = format!("y:{}", dice.roll(3)).into_bytes();
+        args[key] = format!("y:{}", dice.index(3)).into_bytes();
     }
     // Elements of equal weight are stored in any order.
     let at = |word: &[u8], args: &[Vec<u8>]| args.iter().position(|a| a.eq_ignore_ascii_case(word));

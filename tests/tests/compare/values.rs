@@ -1,29 +1,7 @@
 //! Generates argument values from a small set of keys, members and names, so that commands find existing data.
 
 use super::grammar::{Argument, Command, Kind};
-
-/// The source of all random choices, which depend only on the seed.
-pub(crate) struct Dice(pub u64);
-
-impl Dice {
-    /// Returns a number below `n`.
-    pub(crate) fn roll(&mut self, n: usize) -> usize {
-        self.0 = self
-            .0
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        ((self.0 >> 33) % n as u64) as usize
-    }
-
-    /// Returns true in `n` percent of the calls.
-    pub(crate) fn percent(&mut self, n: usize) -> bool {
-        self.roll(100) < n
-    }
-
-    pub(crate) fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
-        of[self.roll(of.len())]
-    }
-}
+use redoubt_tests::Dice;
 
 /// Values that the servers returned at the start, for use in later arguments.
 #[derive(Default)]
@@ -123,37 +101,37 @@ pub(crate) fn key(dice: &mut Dice, group: &str) -> Vec<u8> {
         "geo" => "g",
         "bitmap" => "b",
         "hyperloglog" => "p",
-        _ => dice.one(KINDS),
+        _ => dice.pick(KINDS),
     };
-    match dice.roll(100) {
+    match dice.index(100) {
         0..3 => b"missing".to_vec(),
-        3..12 => format!("{}:{}", dice.one(KINDS), dice.roll(3)).into_bytes(),
-        _ => format!("{own}:{}", dice.roll(3)).into_bytes(),
+        3..12 => format!("{}:{}", dice.pick(KINDS), dice.index(3)).into_bytes(),
+        _ => format!("{own}:{}", dice.index(3)).into_bytes(),
     }
 }
 
 fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
     match name {
         // Large counts would need too much memory, or produce endless replies.
-        "count" | "len" | "rank" | "num-matches" | "limit" => (dice.roll(16) as i64 - 4).to_string(),
+        "count" | "len" | "rank" | "num-matches" | "limit" => (dice.index(16) as i64 - 4).to_string(),
         "seconds" | "ttl" => soon_or_never(dice),
         "milliseconds" | "ms" => soon_or_never(dice),
         "offset" | "bit" => dice
-            .one(&["0", "1", "5", "7", "8", "100", "900", "-1", "x"])
+            .pick(&["0", "1", "5", "7", "8", "100", "900", "-1", "x"])
             .into(),
-        "db" | "destination-db" => dice.one(&["0", "0", "0", "1", "2", "15", "16", "-1"]).into(),
-        "protover" => dice.one(&["2", "3", "3", "4"]).into(),
-        "cursor" => dice.one(&["0", "0", "0", "0", "1", "99", "x"]).into(),
-        "entries_added" | "entries_read" => dice.roll(50).to_string(),
-        "min-idle-time" => dice.one(&["0", "0", "99999999999"]).into(),
-        "frequency" => dice.one(&["0", "5", "255", "256"]).into(),
-        _ => match dice.roll(40) {
+        "db" | "destination-db" => dice.pick(&["0", "0", "0", "1", "2", "15", "16", "-1"]).into(),
+        "protover" => dice.pick(&["2", "3", "3", "4"]).into(),
+        "cursor" => dice.pick(&["0", "0", "0", "0", "1", "99", "x"]).into(),
+        "entries_added" | "entries_read" => dice.index(50).to_string(),
+        "min-idle-time" => dice.pick(&["0", "0", "99999999999"]).into(),
+        "frequency" => dice.pick(&["0", "5", "255", "256"]).into(),
+        _ => match dice.index(40) {
             0 => i64::MAX.to_string(),
             1 => i64::MIN.to_string(),
             2 => "99999999999999999999".to_owned(),
             3 => "1.5".to_owned(),
             4 => "x".to_owned(),
-            _ => (dice.roll(24) as i64 - 8).to_string(),
+            _ => (dice.index(24) as i64 - 8).to_string(),
         },
     }
     .into_bytes()
@@ -161,21 +139,21 @@ fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
 
 /// Returns a time to live that expires at once or outlasts the test. Long values practically never repeat.
 fn soon_or_never(dice: &mut Dice) -> String {
-    match dice.roll(12) {
+    match dice.index(12) {
         0 => "-1".to_owned(),
         1 => "0".to_owned(),
         2 => i64::MAX.to_string(),
-        _ => (100_000_000 + dice.roll(2_000_000_000)).to_string(),
+        _ => (100_000_000 + dice.index(2_000_000_000)).to_string(),
     }
 }
 
 fn double(dice: &mut Dice, name: &str) -> Vec<u8> {
     match name {
         "longitude" | "latitude" => {
-            dice.one(&["13.361389", "15.087269", "38.115556", "37.502669", "0", "200"])
+            dice.pick(&["13.361389", "15.087269", "38.115556", "37.502669", "0", "200"])
         }
-        "radius" | "width" | "height" => dice.one(&["1", "200", "100000", "-1", "1e7"]),
-        _ => dice.one(&[
+        "radius" | "width" | "height" => dice.pick(&["1", "200", "100000", "-1", "1e7"]),
+        _ => dice.pick(&[
             "1", "2", "2.5", "-1", "0", "inf", "-inf", "3.14159", "1e17", "nan", "x", "(1", "10",
         ]),
     }
@@ -183,38 +161,38 @@ fn double(dice: &mut Dice, name: &str) -> Vec<u8> {
 }
 
 fn stream_id(dice: &mut Dice, name: &str) -> Vec<u8> {
-    match (name, dice.roll(10)) {
-        ("start" | "end", 0..3) => dice.one(&["-", "+", "(3-1"]).into(),
-        (_, 0) => dice.one(&["0", "$", ">", "-", "x", "0-0", "5"]).into(),
+    match (name, dice.index(10)) {
+        ("start" | "end", 0..3) => dice.pick(&["-", "+", "(3-1"]).into(),
+        (_, 0) => dice.pick(&["0", "$", ">", "-", "x", "0-0", "5"]).into(),
         (_, 1) => b"0".to_vec(),
         (_, 2) => b">".to_vec(),
-        _ => format!("{}-{}", 1 + dice.roll(60), dice.roll(3)).into_bytes(),
+        _ => format!("{}-{}", 1 + dice.index(60), dice.index(3)).into_bytes(),
     }
 }
 
 fn text(dice: &mut Dice, learned: &Learned, command: &Command, name: &str) -> Vec<u8> {
     let one_of = |dice: &mut Dice, all: &[Vec<u8>]| match all.len() {
         0 => b"none".to_vec(),
-        n => all[dice.roll(n)].clone(),
+        n => all[dice.index(n)].clone(),
     };
     let word = match name {
-        "field" => dice.one(&["f0", "f1", "f2", "f3", "f4", "missing"]),
-        "channel" | "shardchannel" => dice.one(&["ch:0", "ch:1", "ch:2"]),
-        "group" | "groupname" => dice.one(&["g0", "g0", "g1", "nogroup"]),
-        "consumer" | "consumername" => dice.one(&["c0", "c1", "c2"]),
-        "min" | "max" if command.name.contains("lex") => dice.one(&["-", "+", "[a", "(b", "[m2", "(z", "x"]),
-        "min" | "max" => dice.one(&["-inf", "+inf", "1", "(1", "3", "10", "x", "-", "+", "[b"]),
-        "operation" => dice.one(&["AND", "or", "XOR", "NOT", "NAND"]),
-        "encoding" => dice.one(&["i8", "u8", "u4", "i16", "u63", "i64", "u64", "x3"]),
-        "type" => dice.one(&["string", "list", "set", "zset", "hash", "stream", "x"]),
-        "threshold" => dice.one(&["0", "3", "10", "5-0", "20-1", "x"]),
-        "min-idle-time" => dice.one(&["0", "0", "99999999999", "x"]),
-        "username" => dice.one(&["default", "nobody"]),
-        "password" => dice.one(&["secret", ""]),
-        "clientname" | "connection-name" => dice.one(&["name", "other:name", "no name", ""]),
-        "section" => dice.one(&["server", "replication", "all", "nosuch", "keyspace"]),
-        "category" | "categoryname" => dice.one(&["read", "write", "list", "nosuch"]),
-        "command" | "command-name" | "subcommand" => dice.one(&[
+        "field" => dice.pick(&["f0", "f1", "f2", "f3", "f4", "missing"]),
+        "channel" | "shardchannel" => dice.pick(&["ch:0", "ch:1", "ch:2"]),
+        "group" | "groupname" => dice.pick(&["g0", "g0", "g1", "nogroup"]),
+        "consumer" | "consumername" => dice.pick(&["c0", "c1", "c2"]),
+        "min" | "max" if command.name.contains("lex") => dice.pick(&["-", "+", "[a", "(b", "[m2", "(z", "x"]),
+        "min" | "max" => dice.pick(&["-inf", "+inf", "1", "(1", "3", "10", "x", "-", "+", "[b"]),
+        "operation" => dice.pick(&["AND", "or", "XOR", "NOT", "NAND"]),
+        "encoding" => dice.pick(&["i8", "u8", "u4", "i16", "u63", "i64", "u64", "x3"]),
+        "type" => dice.pick(&["string", "list", "set", "zset", "hash", "stream", "x"]),
+        "threshold" => dice.pick(&["0", "3", "10", "5-0", "20-1", "x"]),
+        "min-idle-time" => dice.pick(&["0", "0", "99999999999", "x"]),
+        "username" => dice.pick(&["default", "nobody"]),
+        "password" => dice.pick(&["secret", ""]),
+        "clientname" | "connection-name" => dice.pick(&["name", "other:name", "no name", ""]),
+        "section" => dice.pick(&["server", "replication", "all", "nosuch", "keyspace"]),
+        "category" | "categoryname" => dice.pick(&["read", "write", "list", "nosuch"]),
+        "command" | "command-name" | "subcommand" => dice.pick(&[
             "get",
             "set",
             "xadd",
@@ -224,24 +202,24 @@ fn text(dice: &mut Dice, learned: &Learned, command: &Command, name: &str) -> Ve
             "zunionstore",
             "eval",
         ]),
-        "library-name" => dice.one(&["one", "two", "three", "four", "none"]),
-        "library-name-pattern" => dice.one(&["*", "t*", "o?e", "x"]),
-        "function" => dice.one(&["put", "get", "echo", "fail", "both", "none"]),
-        "event" => dice.one(&["command", "fork", "x"]),
-        "prefix" => dice.one(&["s:", "l:", ""]),
+        "library-name" => dice.pick(&["one", "two", "three", "four", "none"]),
+        "library-name-pattern" => dice.pick(&["*", "t*", "o?e", "x"]),
+        "function" => dice.pick(&["put", "get", "echo", "fail", "both", "none"]),
+        "event" => dice.pick(&["command", "fork", "x"]),
+        "prefix" => dice.pick(&["s:", "l:", ""]),
         "id" | "last-id" | "max_deleted_entry_id" => return stream_id(dice, name),
         "start" | "end" if command.group == "stream" => return stream_id(dice, name),
-        "start" | "stop" if command.group == "sorted-set" => dice.one(&[
+        "start" | "stop" if command.group == "sorted-set" => dice.pick(&[
             "0", "1", "-1", "-2", "5", "(1", "-inf", "+inf", "[a", "(c", "-", "+", "x",
         ]),
-        "script" => dice.one(SCRIPTS),
-        "function-code" => dice.one(LIBRARIES),
+        "script" => dice.pick(SCRIPTS),
+        "function-code" => dice.pick(LIBRARIES),
         "sha1" if !learned.digests.is_empty() && dice.percent(90) => {
             return one_of(dice, &learned.digests);
         }
         "serialized-value" if command.name == "function|restore" => return one_of(dice, &learned.libraries),
         "serialized-value" if dice.percent(95) => return one_of(dice, &learned.payloads),
-        _ => dice.one(ELEMENTS),
+        _ => dice.pick(ELEMENTS),
     };
     word.as_bytes().to_vec()
 }
@@ -252,11 +230,11 @@ pub(crate) fn value(dice: &mut Dice, learned: &Learned, command: &Command, argum
         Kind::Key => key(dice, &command.group),
         Kind::Integer => integer(dice, &argument.name),
         Kind::Double => double(dice, &argument.name),
-        Kind::UnixTime => match dice.roll(6) {
+        Kind::UnixTime => match dice.index(6) {
             0 => b"1".to_vec(),
             1 => b"-5".to_vec(),
-            _ if argument.name.contains("milli") => format!("4{:012}", dice.roll(1 << 31)).into_bytes(),
-            _ => format!("4{:09}", dice.roll(1 << 29)).into_bytes(),
+            _ if argument.name.contains("milli") => format!("4{:012}", dice.index(1 << 31)).into_bytes(),
+            _ => format!("4{:09}", dice.index(1 << 29)).into_bytes(),
         },
         Kind::Pattern => {
             let all: &[&str] = match (command.group.as_str(), command.name.as_str()) {
@@ -264,7 +242,7 @@ pub(crate) fn value(dice: &mut Dice, learned: &Learned, command: &Command, argum
                 (_, "sort" | "sort_ro") => &["#", "s:*", "h:*->f0", "nosort", "w_*"],
                 _ => &["*", "s:*", "?:1", "[", "l:[0-1]", "f*", "m*"],
             };
-            dice.one(all).into()
+            dice.pick(all).into()
         }
         _ => text(dice, learned, command, &argument.name),
     }

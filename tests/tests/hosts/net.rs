@@ -2,8 +2,6 @@
 
 use std::process::Command;
 
-/// The variable that marks a test run inside its private network, where it may create namespaces.
-const GIVEN: &str = "REDOUBT_HOSTS";
 /// The path of `ip`, which starts programs in a namespace.
 pub(super) const IP: &str = "/usr/sbin/ip";
 
@@ -22,27 +20,6 @@ pub(super) fn run(line: &str) -> Result<(), String> {
             String::from_utf8_lossy(&output.stderr).trim()
         )),
     }
-}
-
-/// Runs the test called `test` again in a private network. Returns `true` only inside that second run.
-pub(super) fn is_given(test: &str) -> bool {
-    if std::env::var_os(GIVEN).is_some() {
-        return true;
-    }
-    let inside = "mount -t tmpfs tmpfs /run/netns 2>/dev/null || { mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns; }; exec \"$0\" \"$@\"";
-    let status = Command::new("unshare")
-        .args(["--net", "--mount", "--propagation", "private", "sh", "-c", inside])
-        .arg(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            &format!("hosts::{test}"),
-            "--nocapture",
-            "--test-threads=1",
-        ])
-        .env(GIVEN, "1")
-        .status();
-    assert!(status.unwrap().success(), "{test} failed");
-    false
 }
 
 /// A host, with its address.

@@ -56,7 +56,7 @@ fn redis_cli(line: &str) -> String {
 
 #[tokio::test]
 async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
-    if !net::is_given("page::what_the_page_says_is_typed_and_a_killed_host_is_survived") {
+    if !redoubt_tests::in_private_network() {
         return;
     }
     net::build();

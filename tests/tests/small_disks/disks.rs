@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The variable that marks a test run inside its mount namespace, and names the file system type.
+/// The variable that names the file system type inside the mount namespace.
 const GIVEN: &str = "REDOUBT_SMALL_DISKS";
 /// The file that stands for other programs' data on a node's disk.
 const OTHERS: &str = "lost+found/others";
@@ -22,17 +22,18 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Runs the test called `test` again in a private mount namespace, whose mounts vanish when it ends. Returns `true` only inside that second
+/// Runs the calling test again in a private mount namespace, whose mounts vanish when it ends. Returns `true` only inside that second
 /// run. The disks are ext4 images, or tmpfs of the same size if this user may not mount ext4.
-pub(super) fn is_given_disks(test: &str) -> bool {
-    if std::env::var_os(GIVEN).is_some() {
-        return true;
-    }
-    let keep = tempfile::tempdir().unwrap();
-    let tried = keep.path().join("tried");
+pub(super) fn is_given_disks() -> bool {
+    redoubt_tests::run_again(mount_namespace).is_some()
+}
+
+/// Returns a command that enters a mount namespace. First finds out, in the directory `keep`, which file system can be mounted.
+fn mount_namespace(keep: &Path) -> Command {
+    let tried = keep.join("tried");
     std::fs::create_dir(&tried).unwrap();
     let (image, tried) = (
-        keep.path().join("tried.img"),
+        keep.join("tried.img"),
         tried.to_string_lossy().into_owned(),
     );
     let ext4 = format!(
@@ -52,21 +53,10 @@ pub(super) fn is_given_disks(test: &str) -> bool {
             ("tmpfs", &as_root[..])
         }
     };
-    println!("{test} on {given}");
-    let status = Command::new("unshare")
-        .args(namespace)
-        .arg(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            &format!("small_disks::{test}"),
-            "--nocapture",
-            "--test-threads=1",
-        ])
-        .env(GIVEN, given)
-        .env("TMPDIR", keep.path())
-        .status();
-    assert!(status.unwrap().success(), "{test} failed on {given}");
-    false
+    println!("the test runs on {given}");
+    let mut command = Command::new("unshare");
+    command.args(namespace).env(GIVEN, given).env("TMPDIR", keep);
+    command
 }
 
 /// Returns a node's data directory, where its disk is mounted.

@@ -1,20 +1,15 @@
 //! Formats the results of the comparison with stock Redis.
 
-use super::Kind;
+use crate::targets::{Kind, markdown};
 use crate::cpu;
 use crate::load::{Load, Run, Test, ms};
-use comfy_table::Table;
-use comfy_table::presets::ASCII_MARKDOWN;
+use std::collections::BTreeMap;
 
-/// One round of one load on one system.
-pub(crate) struct Measured {
-    pub(crate) system: Kind,
-    pub(crate) load: Load,
-    pub(crate) run: Run,
-}
+/// One load, and the median round of each system.
+pub(crate) type Measured = (Load, BTreeMap<Kind, Run>);
 
 /// Returns a table with the median round of each load and system, and its throughput relative to the first system.
-pub(crate) fn table(kinds: &[Kind], loads: &[Load], measured: &[Measured]) -> String {
+pub(crate) fn table(kinds: &[Kind], measured: &[Measured]) -> String {
     let mut table = markdown([
         "load",
         "system",
@@ -26,13 +21,13 @@ pub(crate) fn table(kinds: &[Kind], loads: &[Load], measured: &[Measured]) -> St
         "p99",
         "CPU µs per operation",
     ]);
-    for load in loads {
-        let base = kinds.first().and_then(|kind| median(measured, *load, *kind));
+    for (load, runs) in measured {
+        let base = kinds.first().and_then(|kind| runs.get(kind));
         let base = base.map(Run::per_second);
         // Only a load's first row shows its name.
         let mut name = load.name();
         for kind in kinds {
-            let Some(run) = median(measured, *load, *kind) else {
+            let Some(run) = runs.get(kind) else {
                 continue;
             };
             let share = base.map(|base| times(run.per_second(), base)).unwrap_or_default();
@@ -60,7 +55,7 @@ pub(crate) fn table(kinds: &[Kind], loads: &[Load], measured: &[Measured]) -> St
 /// - Throughput, relative to twemproxy and to WAIT.
 /// - The master's CPU time per operation, relative to a stock server.
 /// - The latency of clean reads, beyond twemproxy's.
-pub(crate) fn targets(loads: &[Load], measured: &[Measured]) -> String {
+pub(crate) fn targets(measured: &[Measured]) -> String {
     let mut table = markdown([
         "load",
         "redoubt",
@@ -69,8 +64,8 @@ pub(crate) fn targets(loads: &[Load], measured: &[Measured]) -> String {
         "master's CPU × stock's",
         "clean GET p99 − twemproxy's, µs",
     ]);
-    for load in loads {
-        let of = |kind| median(measured, *load, kind);
+    for (load, runs) in measured {
+        let of = |kind: Kind| runs.get(&kind);
         let mut name = load.name();
         for kind in [Kind::Dedicated, Kind::Shared] {
             let Some(run) = of(kind) else {
@@ -106,21 +101,13 @@ pub(crate) fn targets(loads: &[Load], measured: &[Measured]) -> String {
 /// Checks that every reply was right.
 ///
 /// # Errors
-/// When a round had wrong replies. The error gives their number and the first one, for each round.
-pub(crate) fn wrong(measured: &[Measured]) -> Result<(), String> {
-    let mut lines = Vec::new();
-    for Measured { system, load, run } in measured {
-        if let Some(first) = &run.first_wrong {
-            let (system, load, wrong) = (system.name(), load.name(), run.wrong);
-            lines.push(format!(
-                "{system}: {load}: {wrong} clients had wrong answers, such as {first}"
-            ));
-        }
-    }
-    if lines.is_empty() {
+/// When the round had wrong replies. The error gives their number and the first one.
+pub(crate) fn wrong(system: Kind, load: Load, run: &Run) -> Result<(), String> {
+    let Some(first) = &run.first_wrong else {
         return Ok(());
-    }
-    Err(lines.join("\n"))
+    };
+    let (system, load, wrong) = (system.name(), load.name(), run.wrong);
+    Err(format!("{system}: {load}: {wrong} clients had wrong answers, such as {first}"))
 }
 
 /// Formats `this` as a multiple of `other`.
@@ -140,20 +127,11 @@ pub(crate) fn markdown<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
     table
 }
 
-fn median(measured: &[Measured], load: Load, system: Kind) -> Option<&Run> {
-    let mut rounds: Vec<&Run> = measured
-        .iter()
-        .filter(|m| m.load == load && m.system == system)
-        .map(|m| &m.run)
-        .collect();
-    rounds.sort_by(|a, b| a.per_second().total_cmp(&b.per_second()));
-    rounds.get(rounds.len() / 2).copied()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cpu::Times;
+    use crate::targets::median;
     use hdrhistogram::Histogram;
 
     const LOAD: Load = Load {
@@ -165,11 +143,11 @@ mod tests {
     };
 
     /// Returns a run in which every read took `us` microseconds.
-    fn measured(system: Kind, operations: u64, us: u64, cpu: &[(&str, f64)]) -> Measured {
+    fn measured(operations: u64, us: u64, cpu: &[(&str, f64)]) -> Run {
         let mut gets = Histogram::new(3).unwrap();
         gets.record_n(us * 1000, operations).unwrap();
         let cpu: Times = cpu.iter().map(|(name, us)| ((*name).to_owned(), *us)).collect();
-        let run = Run {
+        Run {
             operations,
             seconds: 1.0,
             sets: Histogram::new(3).unwrap(),
@@ -178,24 +156,18 @@ mod tests {
             first_wrong: None,
             cpu,
             threads: Vec::new(),
-        };
-        Measured {
-            system,
-            load: LOAD,
-            run,
         }
     }
 
     #[test]
     fn redoubt_is_compared_with_the_median_rounds_of_the_others() {
+        let twemproxy = [(1, 1), (200, 100), (900, 900)].map(|(operations, us)| measured(operations, us, &[]));
         let all = [
-            measured(Kind::Stock, 1000, 10, &[("server", 4.0)]),
-            measured(Kind::Twemproxy, 1, 1, &[]),
-            measured(Kind::Twemproxy, 200, 100, &[]),
-            measured(Kind::Twemproxy, 900, 900, &[]),
-            measured(Kind::Shared, 100, 150, &[("master-1", 1.0)]),
+            (Kind::Stock, measured(1000, 10, &[("server", 4.0)])),
+            (Kind::Twemproxy, median(twemproxy.into(), Run::per_second)),
+            (Kind::Shared, measured(100, 150, &[("master-1", 1.0)])),
         ];
-        let table = targets(&[LOAD], &all);
+        let table = targets(&[(LOAD, all.into())]);
         let row = table.lines().last().unwrap();
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         assert_eq!(
@@ -207,10 +179,10 @@ mod tests {
 
     #[test]
     fn a_wrong_answer_is_told() {
-        let mut all = [measured(Kind::Stock, 1, 1, &[])];
-        assert_eq!(wrong(&all), Ok(()));
-        all[0].run.wrong = 3;
-        all[0].run.first_wrong = Some("-ERR".to_owned());
-        assert!(wrong(&all).is_err_and(|told| told.contains("3 clients") && told.contains("-ERR")));
+        let mut run = measured(1, 1, &[]);
+        assert_eq!(wrong(Kind::Stock, LOAD, &run), Ok(()));
+        run.wrong = 3;
+        run.first_wrong = Some("-ERR".to_owned());
+        assert!(wrong(Kind::Stock, LOAD, &run).is_err_and(|told| told.contains("3 clients") && told.contains("-ERR")));
     }
 }

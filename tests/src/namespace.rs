@@ -1,19 +1,43 @@
-//! Runs a test again in its own network, mount and PID namespaces, so that nothing it makes outlives it.
+//! Runs a test again in namespaces of its own, so that nothing it makes outlives it.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
 /// Names the scratch directory. It is set only in the inner run.
-const SCRATCH: &str = "OPERATOR_SCRATCH";
+const SCRATCH: &str = "TEST_SCRATCH";
 /// The shell stays as process 1, and reaps orphans while it waits for the test.
 const INIT: &str =
     r#"set -e; PATH=$PATH:/usr/sbin; mount -t tmpfs tmpfs /run; ip link set lo up; "$0" "$@"; exit"#;
+/// Gives the test a private directory for the names of network namespaces.
+const PRIVATE_NETNS: &str = r#"mount -t tmpfs tmpfs /run/netns 2>/dev/null || { mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns; }; exec "$0" "$@""#;
 const LOG_LINES: usize = 25;
 
-/// Runs the calling test again, with only a loopback interface. Returns a scratch directory in that inner run. The outer run gets `None`
-/// once the inner run has ended. Call it first, on the test's own thread.
-pub(crate) fn isolated() -> Option<PathBuf> {
+/// Runs the calling test again in its own network, mount and PID namespaces, with only a loopback interface. Returns the result of
+/// [`run_again`].
+pub fn isolated() -> Option<PathBuf> {
+    run_again(|_| {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"]);
+        command.args(["--mount-proc", "--propagation", "private", "sh", "-c", INIT]);
+        command
+    })
+}
+
+/// Runs the calling test again in a private network, where it may create network namespaces. Returns `true` only in that inner run.
+pub fn in_private_network() -> bool {
+    let wrapper = |_: &Path| {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "--mount", "--propagation", "private", "sh", "-c", PRIVATE_NETNS]);
+        command
+    };
+    run_again(wrapper).is_some()
+}
+
+/// Runs the calling test again, as the last arguments of the command that `wrapper` builds. `wrapper` receives a scratch directory.
+///
+/// Returns that directory in the inner run. The outer run gets `None` once the inner run has ended. Call it first, on the test's own thread.
+pub fn run_again(wrapper: impl FnOnce(&Path) -> Command) -> Option<PathBuf> {
     if let Some(dir) = env::var_os(SCRATCH).map(PathBuf::from) {
         fs::write(dir.join("entered"), "").unwrap();
         return Some(dir);
@@ -24,9 +48,7 @@ pub(crate) fn isolated() -> Option<PathBuf> {
         scratch.disable_cleanup(true);
         eprintln!("keeping {}", scratch.path().display());
     }
-    let status = Command::new("setpriv")
-        .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"])
-        .args(["--mount-proc", "--propagation", "private", "sh", "-c", INIT])
+    let status = wrapper(scratch.path())
         .arg(env::current_exe().unwrap())
         .args(["--exact", &test, "--include-ignored", "--nocapture", "--quiet"])
         .env(SCRATCH, scratch.path())

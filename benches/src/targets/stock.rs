@@ -5,14 +5,11 @@
 //! time per operation.
 
 mod report;
-mod systems;
-mod twemproxy;
 
-use crate::load::{Crowd, Load, Spell, Test};
-use report::Measured;
-pub(crate) use report::markdown;
+use super::lineup::{Lineup, measure_unchecked};
+use super::{Kind, RATE, Rows, System, among, combinations};
+use crate::load::{Load, Run, Spell, Test};
 use std::time::{Duration, Instant};
-pub(crate) use systems::{GENERATOR, Kind, System};
 
 /// The default number of rounds. The report shows the median.
 const ROUNDS: usize = 3;
@@ -20,10 +17,6 @@ const ROUNDS: usize = 3;
 const MEASURED: Duration = Duration::from_millis(1200);
 /// The time before the measurement begins.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// How long a system rests before a round.
-const SETTLE: Duration = Duration::from_millis(200);
-/// Operations per second of the loads with a fixed rate. Every system can sustain it.
-const RATE: u32 = 10_000;
 
 /// What is to be measured; of lists, what is not empty.
 #[derive(clap::Args)]
@@ -34,15 +27,8 @@ pub(crate) struct Wanted {
     /// Only these systems. They are compared with the first of them.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Kind>,
-    /// Only these kinds of operations.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    test: Vec<Test>,
-    /// Only so many clients.
-    #[arg(long, value_delimiter = ',')]
-    clients: Vec<usize>,
-    /// Only so many requests of a client at a time.
-    #[arg(long, value_delimiter = ',')]
-    pipeline: Vec<usize>,
+    #[command(flatten)]
+    rows: Rows,
     /// Only values of so many bytes.
     #[arg(long, value_delimiter = ',')]
     bytes: Vec<usize>,
@@ -74,36 +60,18 @@ impl Wanted {
         for bytes in [100, 4096] {
             for clients in [1, 50, 1000] {
                 for pipeline in [1, 16] {
-                    for test in [Test::Set, Test::Get, Test::Mix] {
-                        loads.push(Load {
-                            test,
-                            clients,
-                            pipeline,
-                            bytes,
-                            rate: None,
-                        });
-                    }
+                    let tests = [Test::Set, Test::Get, Test::Mix];
+                    loads.extend(combinations(&tests, &[clients], &[pipeline], bytes, None));
                 }
                 // These loads have no pipeline. In a pipeline, reads would wait for earlier writes, whatever their keys.
                 for rate in [None, Some(RATE)] {
-                    loads.push(Load {
-                        test: Test::Clean,
-                        clients,
-                        pipeline: 1,
-                        bytes,
-                        rate,
-                    });
+                    loads.extend(combinations(&[Test::Clean], &[clients], &[1], bytes, rate));
                 }
             }
         }
         // A single client does not reach the rate, and has no other client's writes to wait for.
         loads.retain(|load| load.test != Test::Clean || (load.clients > 1 && load.bytes == 100));
-        loads.retain(|load| {
-            among(&self.test, &load.test)
-                && among(&self.clients, &load.clients)
-                && among(&self.pipeline, &load.pipeline)
-                && among(&self.bytes, &load.bytes)
-        });
+        loads.retain(|load| self.rows.selects(load) && among(&self.bytes, &load.bytes));
         loads
     }
 }
@@ -113,60 +81,33 @@ pub(crate) fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
     wanted.is_empty() || wanted.contains(one)
 }
 
-/// Whether this load is measured on this system.
-pub(crate) fn is_measured(kind: Kind, load: Load) -> bool {
-    match load.test {
-        Test::Get | Test::Clean => !kind.reads_as_stock(),
-        Test::Set | Test::Mix => true,
-    }
-}
-
 /// Runs the benchmark and prints the tables.
 ///
 /// # Errors
 /// When a reply was wrong.
 pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     let (kinds, loads) = (wanted.systems(), wanted.loads());
-    let mut systems = Vec::new();
-    for kind in &kinds {
-        systems.push(System::start(*kind).await);
-    }
+    let mut lineup = Lineup::start(wanted.rounds, &kinds, Vec::new()).await;
     let spell = Spell {
         warm_up: WARM_UP,
         measured: wanted.seconds.map_or(MEASURED, Duration::from_secs_f64),
     };
-    let (began, mut measured) = (Instant::now(), Vec::new());
-    for (n, load) in loads.iter().enumerate() {
-        for _ in 0..wanted.rounds {
-            for system in &mut systems {
-                if is_measured(system.kind, *load) {
-                    measured.push(measure(system, *load, spell).await);
-                }
-            }
-        }
+    let (began, mut measured, mut errors) = (Instant::now(), Vec::new(), Vec::new());
+    for (n, &load) in loads.iter().enumerate() {
+        let round = async |system: &mut System| {
+            let run = measure_unchecked(system, load, spell).await;
+            errors.extend(report::wrong(system.kind, load, &run).err());
+            Ok(run)
+        };
+        measured.push((load, lineup.medians(load, round, Run::per_second).await?));
         let passed = began.elapsed().as_secs();
         eprintln!("{} of {} loads, {passed} s: {}", n + 1, loads.len(), load.name());
-        eprintln!("{}", report::table(&kinds, &[*load], &measured));
+        eprintln!("{}", report::table(&kinds, &measured[n..]));
     }
-    println!("{}", report::table(&kinds, &loads, &measured));
-    println!("\n{}", report::targets(&loads, &measured));
-    for system in systems {
-        system.stop().await;
-    }
-    report::wrong(&measured)
-}
-
-/// Runs one round of one load on one system.
-async fn measure(system: &mut System, load: Load, spell: Spell) -> Measured {
-    let target = system.target(load.bytes).await;
-    let crowd = Crowd::connect(target.address, load.clients).await;
-    tokio::time::sleep(SETTLE).await;
-    let (run, ()) = crowd.work(load, target, spell, &system.processes(), || ()).await;
-    Measured {
-        system: system.kind,
-        load,
-        run,
-    }
+    println!("{}", report::table(&kinds, &measured));
+    println!("\n{}", report::targets(&measured));
+    lineup.stop().await;
+    redoubt_tests::ensure(errors.is_empty(), errors.join("\n"))
 }
 
 #[cfg(test)]

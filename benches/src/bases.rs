@@ -7,7 +7,9 @@
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
 use crate::targets::markdown;
-use redoubt_tests::{DevCluster, Options, Server, connect, free_port, info_field, memory, try_connect};
+use redoubt_tests::{
+    DevCluster, Options, Server, connect, free_port, info_field, memory, try_connect, try_exec,
+};
 use std::future::Future;
 use std::time::{Duration, Instant};
 
@@ -30,14 +32,10 @@ const POLL: Duration = Duration::from_millis(20);
 /// # Errors
 /// When a step fails or times out.
 pub(crate) async fn run() -> Result<(), String> {
-    let cluster = DevCluster::start(Options {
-        args: vec![
-            ("replica", "--repl-diskless-sync-delay".to_owned()),
-            ("replica", "0".to_owned()),
-        ],
-        ..Options::default()
-    })
-    .await;
+    let options = Options::default()
+        .arg("replica", "--repl-diskless-sync-delay")
+        .arg("replica", "0");
+    let cluster = DevCluster::start(options).await;
     let target = |port, keys| Target {
         address: local(port),
         waits: false,
@@ -107,12 +105,7 @@ pub(crate) async fn run() -> Result<(), String> {
     cluster.kill("master-1");
     until("served again", || async {
         let mut conn = try_connect(proxy).await.ok()?;
-        redis::cmd("SET")
-            .arg("after")
-            .arg(1)
-            .exec_async(&mut conn)
-            .await
-            .ok()
+        try_exec(&mut conn, ("SET", "after", 1)).await.ok()
     })
     .await?;
     let seconds = killed.elapsed().as_secs_f64();

@@ -35,11 +35,7 @@ pub(crate) struct Wanted {
 /// # Errors
 /// When a reply is wrong, or a replica does not catch up.
 pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let stock = Server::start(&["--repl-backlog-size", "1gb", "--repl-diskless-sync-delay", "0"]).await;
     let components = cluster.components().ok_or("the cluster is down")?;
     let redoubt = Source {

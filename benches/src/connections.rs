@@ -3,7 +3,7 @@
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
 use crate::open::mib;
 use crate::targets::markdown;
-use redoubt_tests::{DevCluster, Options, memory};
+use redoubt_tests::{DevCluster, Options, ensure, memory};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::time::Duration;
 
@@ -67,28 +67,20 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
         );
     }
     println!("{table}");
-    if wrong.is_empty() {
-        Ok(())
-    } else {
-        Err(wrong.join("\n"))
-    }
+    ensure(wrong.is_empty(), wrong.join("\n"))
 }
 
 /// Returns the run, and the memory of proxy and master at three moments: without clients, with idle clients, and at the end of the load.
 async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
     // The server's default of 10,000 is too low for 10,000 dedicated connections plus the proxy's own.
     let maxclients = clients + OTHER_FILES;
-    let mut cluster = DevCluster::start(Options {
-        replicas: 0,
-        args: vec![
-            ("proxy", format!("--shared-upstream={shared}")),
-            ("proxy", format!("--clients-max={maxclients}")),
-            ("master", "--maxclients".to_owned()),
-            ("master", maxclients.to_string()),
-        ],
-        ..Options::default()
-    })
-    .await;
+    let options = Options::default()
+        .replicas(0)
+        .arg("proxy", format!("--shared-upstream={shared}"))
+        .arg("proxy", format!("--clients-max={maxclients}"))
+        .arg("master", "--maxclients")
+        .arg("master", maxclients.to_string());
+    let mut cluster = DevCluster::start(options).await;
     let components = cluster.components().expect("the cluster is healthy").into_iter();
     let processes: Vec<(String, u32)> = components.filter_map(|c| Some((c.name, c.pid?))).collect();
     let pid = |name| cluster.component(name).pid.expect("it runs");

@@ -10,7 +10,7 @@ use crate::open::mib;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
 use machine::{Activity, disk_runs_out, watch};
-use redoubt_tests::{Cell, Usage};
+use redoubt_tests::{Cell, Usage, ensure};
 use rig::{Layout, Rig};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -110,10 +110,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     }
     println!();
     bench.details.iter().for_each(|detail| println!("- {detail}"));
-    failures
-        .is_empty()
-        .then_some(())
-        .ok_or_else(|| failures.join("\n"))
+    ensure(failures.is_empty(), failures.join("\n"))
 }
 
 /// Runs one part of the benchmark. Returns why it failed, if it did.

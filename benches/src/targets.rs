@@ -14,8 +14,9 @@ mod throughput;
 mod twemproxy;
 
 use crate::load::{Load, Spell, Test};
-use crate::targets::among;
 use clap::ValueEnum;
+use comfy_table::Table;
+use comfy_table::presets::ASCII_MARKDOWN;
 use goals::Goals;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::num::NonZeroUsize;
@@ -83,16 +84,30 @@ struct Rows {
 
 impl Rows {
     fn selects(&self, load: &Load) -> bool {
-        among(&self.test, &load.test) && among(&self.clients, &load.clients) && among(&self.pipeline, &load.pipeline)
+        among(&self.test, &load.test)
+            && among(&self.clients, &load.clients)
+            && among(&self.pipeline, &load.pipeline)
     }
 }
 
 /// Returns a load for each combination of operation, client count and pipeline depth, in that order.
-fn combinations(tests: &[Test], clients: &[usize], pipelines: &[usize], bytes: usize, rate: Option<u32>) -> Vec<Load> {
+fn combinations(
+    tests: &[Test],
+    clients: &[usize],
+    pipelines: &[usize],
+    bytes: usize,
+    rate: Option<u32>,
+) -> Vec<Load> {
     let mut loads = Vec::new();
     for &test in tests {
         for &clients in clients {
-            loads.extend(pipelines.iter().map(|&pipeline| Load { test, clients, pipeline, bytes, rate }));
+            loads.extend(pipelines.iter().map(|&pipeline| Load {
+                test,
+                clients,
+                pipeline,
+                bytes,
+                rate,
+            }));
         }
     }
     loads
@@ -168,7 +183,18 @@ pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
     rounds.swap_remove(rounds.len() / 2)
 }
 
+/// Whether `wanted` selects `one`. An empty list selects everything.
+fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
+    wanted.is_empty() || wanted.contains(one)
+}
 
+/// Returns an empty Markdown table.
+pub(crate) fn markdown<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
+    let mut table = Table::new();
+    table.load_preset(ASCII_MARKDOWN);
+    table.set_header(header);
+    table
+}
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.parse().ok().filter(|s| (0.1..=3600.0).contains(s));

@@ -3,7 +3,7 @@
 use crate::lab::{A1, A2, B1, CLIENT, Event, Host, Lab, PATIENCE, Plan, Process, clusters, output_of};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncCommands, RedisResult};
-use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually};
+use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually, try_exec};
 use std::fs;
 use std::process::Command;
 
@@ -92,10 +92,7 @@ async fn settled_on_a1(lab: &Lab) -> Plan {
 
 async fn connect(address: &str) -> RedisResult<MultiplexedConnection> {
     let mut connection = CLIENT.connect(address).await?;
-    redis::cmd("AUTH")
-        .arg(PASSWORD)
-        .exec_async(&mut connection)
-        .await?;
+    try_exec(&mut connection, ("AUTH", PASSWORD)).await?;
     Ok(connection)
 }
 

@@ -23,9 +23,9 @@ mod operator;
 mod process;
 
 pub(crate) use host::{A1, A2, A3, B1, B2, B3, CLIENT, EAST, HOSTS, Host, WEST};
-pub(crate) use redoubt_tests::isolated;
 pub(crate) use operator::{Event, Plan, clusters};
 pub(crate) use process::Process;
+pub(crate) use redoubt_tests::isolated;
 
 use std::fs;
 use std::path::{Path, PathBuf};

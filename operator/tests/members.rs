@@ -10,7 +10,7 @@ use redoubt_env::planted::patience;
 use redoubt_executor::{Executor, ExecutorFlags, Failure};
 use redoubt_members::{Outcome, Plan, Quorum, Service, Step};
 use redoubt_security::{ClusterTls, Reloads};
-use redoubt_tests::{binary, eventually};
+use redoubt_tests::{binary, ensure, eventually};
 use redoubt_workload::{Fleet, Token};
 use std::fs;
 use std::process::Command;
@@ -76,9 +76,7 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
     eventually("all endpoints", PATIENCE, || async {
         let mut fourth = fresh();
         assert!(matches!(fourth.plan().await, Plan::Refuse(why) if why.contains("line 4")));
-        (fourth.endpoints() == EAST.map(|host| host.at(7100)))
-            .then_some(())
-            .ok_or("no quorum")
+        ensure(fourth.endpoints() == EAST.map(|host| host.at(7100)), "no quorum")
     })
     .await;
 }

@@ -4,7 +4,7 @@ use futures_util::{FutureExt, future::join_all};
 use redoubt_client::{AppendStart, Client, Description};
 use redoubt_env::Env;
 use redoubt_store::{Change, Entries, JOURNAL, Lease, Reader, StoreError};
-use redoubt_tests::{NodeSet, Server, eventually, redoubt, take_over_and_write};
+use redoubt_tests::{NodeSet, Server, ensure, eventually, query, redoubt, take_over_and_write};
 use redoubt_types::{Base, BaseChecksum, BaseName, HolderId};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
@@ -70,11 +70,7 @@ async fn delete(nodes: &NodeSet) {
         .unwrap();
     eventually("the deletion", SOON, || async {
         let listed = join_all((0..3).map(|node| nodes.listed(node, JOURNAL))).await;
-        listed
-            .iter()
-            .all(Result::is_err)
-            .then_some(())
-            .ok_or("it is listed")
+        ensure(listed.iter().all(Result::is_err), "it is listed")
     })
     .await;
 }
@@ -286,11 +282,7 @@ async fn the_usual_commands_and_a_stock_server_read_the_store() {
     .await;
     let mut server = server.connect().await;
     for (key, value) in lease.entries("") {
-        let found: String = redis::cmd("GET")
-            .arg(&key)
-            .query_async(&mut server)
-            .await
-            .unwrap();
+        let found: String = query(&mut server, ("GET", &key)).await;
         assert!(found == value, "{key}");
     }
 

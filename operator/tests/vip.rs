@@ -8,7 +8,7 @@ mod workloads;
 
 use crate::lab::{CLIENT, EAST, Host, Lab, PATIENCE, Process, output_of};
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{binary, eventually};
+use redoubt_tests::{binary, ensure, eventually};
 use std::ffi::OsStr;
 use std::time::{Duration, Instant};
 
@@ -98,11 +98,7 @@ async fn held_by(expected: &[Host], after: &str) {
             true => *held == ["10.77.0.100/32", "fd77::100/128"],
             false => held.is_empty(),
         };
-        found
-            .iter()
-            .all(is_right)
-            .then_some(())
-            .ok_or(format!("{found:?}"))
+        ensure(found.iter().all(is_right), format!("{found:?}"))
     })
     .await;
     println!("{after}: held by {expected:?} after {:.2?}", began.elapsed());

@@ -15,14 +15,12 @@ async fn with(plan: Plan) -> (Lab, Client, Client) {
     lab.begin_capture().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
     // Both clients use the shared connection after this, so the server's command table is loaded.
-    writer.send("PING\r\n").await;
-    writer.expect("+PONG\r\n").await;
+    writer.exchange("PING\r\n", "+PONG\r\n").await;
     lab.write(&mut writer, "MSET a 1 b 1\r\n").await;
     writer.expect_silence().await;
     lab.commit_all().await;
     writer.expect("+OK\r\n").await;
-    reader.send("GET b\r\n").await;
-    reader.expect("$1\r\n1\r\n").await;
+    reader.exchange("GET b\r\n", "$1\r\n1\r\n").await;
     (lab, writer, reader)
 }
 
@@ -45,8 +43,7 @@ async fn h21_a_read_waits_only_for_effects_on_its_keys() {
         reader.send(format!("{ask}\r\n")).await;
         reader.expect(answer).await;
     }
-    reader.send("GET a\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET a\r\n").await;
     lab.commit_all().await;
     writer.expect("+OK\r\n").await;
     reader.expect("$1\r\n2\r\n").await;
@@ -84,8 +81,7 @@ async fn h21_an_effect_on_more_than_it_names_delays_every_read() {
     let mut direct = lab.direct().await;
     direct.send_as_it_is("SWAPDB 1 2\r\n").await;
     direct.expect("+OK\r\n").await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.commit_all().await;
     reader.expect("$1\r\n1\r\n").await;
 }
@@ -98,8 +94,7 @@ async fn h21_keys_count_in_every_database() {
         .send_as_it_is("SELECT 3\r\nMOVE none 0\r\nSET c 1\r\nCOPY c b DB 0 REPLACE\r\n")
         .await;
     direct.expect("+OK\r\n:0\r\n+OK\r\n:1\r\n").await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.commit_all().await;
     reader.expect("$1\r\n1\r\n").await;
 }
@@ -116,8 +111,7 @@ async fn h21_a_transaction_is_dirty_as_a_whole() {
         .await;
     // Commit all of the transaction except its last byte.
     lab.commit(Offset::new(lab.offset().await.get() - 1));
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.commit_all().await;
     reader.expect("$1\r\n2\r\n").await;
 }
@@ -129,8 +123,7 @@ async fn h21_a_read_waits_until_what_it_may_have_seen_is_captured() {
     let mut direct = lab.direct().await;
     direct.send_as_it_is("SET b 2\r\n").await;
     direct.expect("+OK\r\n").await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.resume_capture();
     reader.expect_silence().await;
     lab.commit_all().await;
@@ -144,8 +137,7 @@ async fn h21_a_read_that_was_only_ahead_of_capture_leaves_when_that_has_come() {
     let mut direct = lab.direct().await;
     direct.send_as_it_is("SET a 2\r\n").await;
     direct.expect("+OK\r\n").await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.resume_capture();
     reader.expect("$1\r\n1\r\n").await;
 }
@@ -155,8 +147,7 @@ async fn a_read_never_passes_what_its_client_sent_before() {
     let (lab, _, mut reader) = committed().await;
     lab.write(&mut reader, "SET a 2\r\nGET b\r\n").await;
     reader.expect_silence().await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.commit_all().await;
     reader.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
 }
@@ -169,8 +160,7 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
     let written = lab.offset().await;
     lab.write(&mut writer, "SET a 3\r\n").await;
     writer.expect_silence().await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.commit(written);
     // The second GET's barrier offset lies past the writer's SET, but that SET does not touch its key.
     reader.expect("+OK\r\n$1\r\n1\r\n$1\r\n1\r\n").await;
@@ -187,8 +177,7 @@ async fn h14_a_clean_read_is_of_the_present_too() {
     lab.env.sleep(Duration::from_secs(2)).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.renew(Duration::from_secs(60));
     reader.expect("$1\r\n1\r\n").await;
     writer.expect_silence().await;
@@ -203,8 +192,7 @@ async fn without_clean_reads_every_read_waits() {
     let (lab, mut writer, mut reader) = with(plan).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
-    reader.send("GET b\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET b\r\n").await;
     lab.commit_all().await;
     reader.expect("$1\r\n1\r\n").await;
 }

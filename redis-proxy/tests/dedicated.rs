@@ -23,8 +23,7 @@ async fn h09_a_reply_whose_server_was_restarted_before_its_fence_is_dropped() {
     })
     .await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("SET k v\r\n").await;
     // Another process now listens at the address, and its offsets look plausible.
     lab.server.replace(&lab.env).await;
     lab.commit_ever();
@@ -36,11 +35,9 @@ async fn h09_a_reply_whose_server_was_restarted_before_its_fence_is_dropped() {
 
 #[tokio::test]
 async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.client().await);
-    other.send("PING\r\n").await;
-    other.expect("+PONG\r\n").await;
+    other.exchange("PING\r\n", "+PONG\r\n").await;
     let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
                   repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
     busy.send(format!(
@@ -59,8 +56,7 @@ async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
 async fn a_client_goes_with_its_connection() {
     let mut lab = Lab::new().await;
     let mut idle = lab.client().await;
-    idle.send("PING\r\n").await;
-    idle.expect("+PONG\r\n").await;
+    idle.exchange("PING\r\n", "+PONG\r\n").await;
     lab.server.kill();
     idle.expect_end().await;
 }

@@ -21,11 +21,9 @@ fn most() -> usize {
 #[tokio::test]
 async fn a_large_value_is_never_held_as_a_whole() {
     let mb = std::env::var(VALUE_MB).map_or(256, |mb| mb.parse().unwrap());
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
     let chunk: Vec<u8> = (0..MB).map(|i| (i % 251) as u8).collect();
     let mut back = vec![0; MB];
     let before = most();

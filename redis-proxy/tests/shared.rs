@@ -56,8 +56,7 @@ fn catches_answers_that_are_not_held() {
 
 #[tokio::test]
 async fn plain_clients_take_no_connection_of_the_server() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut clients = Vec::new();
     for n in 0..50 {
         let mut client = lab.client().await;
@@ -88,8 +87,7 @@ async fn plain_clients_take_no_connection_of_the_server() {
 
 #[tokio::test]
 async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_stay_in_order() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let (mut commands, mut answers) = (String::new(), String::new());
     let mut count = 0;
@@ -108,14 +106,12 @@ async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_sta
             client.expect(std::mem::take(&mut answers)).await;
         }
     }
-    client.send("MULTI\r\nEXEC\r\n").await;
-    client.expect("+OK\r\n*0\r\n").await;
+    client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
     lab.env.sleep(Duration::from_millis(50)).await;
     let before = connections(&lab).await;
     // Send enough plain commands, one by one, to return to the shared connection.
     for _ in 0..20 {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     lab.env.sleep(Duration::from_millis(50)).await;
     assert!(connections(&lab).await < before, "it has kept its connection");
@@ -145,18 +141,15 @@ async fn hello(client: &mut Client, words: &str) -> (u32, String) {
 /// Sends enough plain commands, one by one, to return the client to a shared connection.
 async fn settle(client: &mut Client) {
     for _ in 0..20 {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
 }
 
 #[tokio::test]
 async fn clients_of_both_versions_of_resp_share_and_each_is_answered_in_its_own() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut old = lab.client().await;
-    old.send("HSET h f 1\r\nGET none\r\n").await;
-    old.expect(":1\r\n$-1\r\n").await;
+    old.exchange("HSET h f 1\r\nGET none\r\n", ":1\r\n$-1\r\n").await;
     let mut clients = Vec::new();
     for n in 0..20 {
         let mut client = lab.client().await;
@@ -193,8 +186,7 @@ async fn clients_of_both_versions_of_resp_share_and_each_is_answered_in_its_own(
 
 #[tokio::test]
 async fn a_client_may_change_its_version_of_resp_and_back() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let mut ids = Vec::new();
     for _ in 0..3 {
@@ -222,8 +214,7 @@ async fn a_client_may_change_its_version_of_resp_and_back() {
 
 #[tokio::test]
 async fn h11_a_client_of_resp3_that_shared_its_connection_can_end_a_script() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut killer = lab.client().await;
     hello(&mut killer, "HELLO 3").await;
     settle(&mut killer).await;
@@ -234,15 +225,13 @@ async fn h11_a_client_of_resp3_that_shared_its_connection_can_end_a_script() {
     lab.env.sleep(Duration::from_millis(100)).await;
     eval(&mut busy, "while true do end").await;
     lab.env.sleep(Duration::from_millis(200)).await;
-    killer.send("SCRIPT KILL\r\n").await;
-    killer.expect("+OK\r\n").await;
+    killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
 }
 
 #[tokio::test]
 async fn a_name_is_taken_along() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
         .send("CLIENT SETNAME first\r\nCLIENT SETNAME me\r\nCLIENT GETNAME\r\n")
@@ -252,11 +241,9 @@ async fn a_name_is_taken_along() {
 
 #[tokio::test]
 async fn h11_a_busy_script_delays_nobody_who_shares_its_connection_and_ends_nothing() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.client().await);
-    other.send("PING\r\n").await;
-    other.expect("+PONG\r\n").await;
+    other.exchange("PING\r\n", "+PONG\r\n").await;
     eval(&mut busy, SCRIPT).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     other.send("GET n\r\nSET n 7\r\nECHO x\r\n").await;
@@ -264,22 +251,18 @@ async fn h11_a_busy_script_delays_nobody_who_shares_its_connection_and_ends_noth
         other.expect_busy().await;
     }
     busy.expect(":1\r\n").await;
-    other.send("GET n\r\n").await;
-    other.expect("$1\r\n1\r\n").await;
+    other.exchange("GET n\r\n", "$1\r\n1\r\n").await;
     assert_eq!(lab.session.ended(), None);
 }
 
 #[tokio::test]
 async fn h11_a_script_that_does_not_end_can_be_ended_by_a_client_that_shared_its_connection() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.client().await);
-    other.send("PING\r\n").await;
-    other.expect("+PONG\r\n").await;
+    other.exchange("PING\r\n", "+PONG\r\n").await;
     eval(&mut busy, "while true do end").await;
     lab.env.sleep(Duration::from_millis(200)).await;
-    other.send("SCRIPT KILL\r\n").await;
-    other.expect("+OK\r\n").await;
+    other.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
     assert_eq!(lab.session.ended(), None);
 }
@@ -288,8 +271,7 @@ async fn h11_a_script_that_does_not_end_can_be_ended_by_a_client_that_shared_its
 async fn stall(lab: &Lab) -> (Client, Client) {
     let (mut busy, mut reader) = (lab.client().await, lab.client().await);
     for client in [&mut busy, &mut reader] {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     eval(&mut busy, "while true do end").await;
     lab.env.sleep(Duration::from_millis(100)).await;
@@ -299,29 +281,24 @@ async fn stall(lab: &Lab) -> (Client, Client) {
 }
 
 async fn end_stall(lab: &Lab, killer: &mut Client, (mut busy, mut reader): (Client, Client)) {
-    killer.send("SCRIPT KILL\r\n").await;
-    killer.expect("+OK\r\n").await;
+    killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     busy.expect("-ERR Script killed by user").await;
-    reader.send("GET n\r\n").await;
-    reader.expect("$-1\r\n").await;
+    reader.exchange("GET n\r\n", "$-1\r\n").await;
     assert_eq!(lab.session.ended(), None);
 }
 
 #[tokio::test]
 async fn h11_a_script_can_be_ended_although_others_wait_behind_it() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut killer = lab.client().await;
-    killer.send("PING\r\n").await;
-    killer.expect("+PONG\r\n").await;
+    killer.exchange("PING\r\n", "+PONG\r\n").await;
     let stalled = stall(&lab).await;
     end_stall(&lab, &mut killer, stalled).await;
 }
 
 #[tokio::test]
 async fn h11_a_script_can_be_ended_although_others_took_the_connections_that_were_kept() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let stalled = stall(&lab).await;
     let mut waiting = Vec::new();
     for _ in 0..2 * SPARES_MAX {
@@ -336,12 +313,10 @@ async fn h11_a_script_can_be_ended_although_others_took_the_connections_that_wer
 
 #[tokio::test]
 async fn h11_a_script_can_be_ended_although_the_shared_connection_is_lost_and_none_can_be_made() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut killer, mut other) = (lab.client().await, lab.client().await);
     for client in [&mut killer, &mut other] {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     lab.env.sleep(Duration::from_millis(100)).await;
     let mut control = lab.server.control(&lab.env).await;
@@ -357,22 +332,18 @@ async fn h11_a_script_can_be_ended_although_the_shared_connection_is_lost_and_no
     lab.env.sleep(Duration::from_millis(100)).await;
     other.send("GET n\r\n").await;
     other.expect_busy().await;
-    killer.send("SCRIPT KILL\r\n").await;
-    killer.expect("+OK\r\n").await;
+    killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
     direct.expect(":1\r\n-ERR Script killed by user").await;
-    other.send("GET n\r\n").await;
-    other.expect("$-1\r\n").await;
+    other.exchange("GET n\r\n", "$-1\r\n").await;
     assert_eq!(lab.session.ended(), None);
 }
 
 #[tokio::test]
 async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_ended() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let before = connections(&lab).await;
     let mut first = lab.client().await;
-    first.send("PING\r\n").await;
-    first.expect("+PONG\r\n").await;
+    first.exchange("PING\r\n", "+PONG\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
     // Wait for the shared connection, the spares, and this test's own connection.
     let spares = async {
@@ -392,8 +363,7 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
 
     // WATCH needs a dedicated connection.
     let mut late = lab.client().await;
-    late.send("WATCH key\r\n").await;
-    late.expect("-NOAUTH").await;
+    late.exchange("WATCH key\r\n", "-NOAUTH").await;
 }
 
 #[tokio::test]
@@ -405,8 +375,7 @@ async fn who_goes_while_nothing_can_be_sent_is_seen_to_go() {
     .await;
     lab.commit_ever();
     let mut idle = lab.client().await;
-    idle.send("PING\r\n").await;
-    idle.expect("+PONG\r\n").await;
+    idle.exchange("PING\r\n", "+PONG\r\n").await;
     let stalled = stall(&lab).await;
     drop(idle);
     lab.env.sleep(Duration::from_millis(500)).await;
@@ -431,14 +400,12 @@ async fn a_request_behind_a_script_that_does_not_end_is_refused_and_nobody_is_dr
         lab.env.sleep(A_WHILE).await;
     }
     end_stall(&lab, &mut killer, stalled).await;
-    killer.send("EXISTS n\r\n").await;
-    killer.expect(":0\r\n").await;
+    killer.exchange("EXISTS n\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
 async fn a_client_whose_commands_no_shared_connection_takes_keeps_its_own() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let before = connections(&lab).await;
     let mut client = lab.client().await;
     for _ in 0..40 {
@@ -448,15 +415,13 @@ async fn a_client_whose_commands_no_shared_connection_takes_keeps_its_own() {
     lab.env.sleep(Duration::from_millis(50)).await;
     assert!(connections(&lab).await > before);
     for _ in 0..40 {
-        client.send("GET k\r\n").await;
-        client.expect("$-1\r\n").await;
+        client.exchange("GET k\r\n", "$-1\r\n").await;
     }
 }
 
 #[tokio::test]
 async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut control = lab.server.control(&lab.env).await;
     let mut shared = async || {
         let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
@@ -465,8 +430,7 @@ async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
         line.map(|l| l.split(' ').next().unwrap().to_owned())
     };
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
     let before = shared().await;
     assert!(before.is_some());
     let mut other = lab.server.control(&lab.env).await;
@@ -481,29 +445,24 @@ async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
 
 #[tokio::test]
 async fn who_waits_for_an_answer_when_the_connection_is_lost_is_dropped_and_nobody_else() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut idle, mut waiting) = (lab.client().await, lab.client().await);
-    idle.send("SET k v\r\n").await;
-    idle.expect("+OK\r\n").await;
+    idle.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
     let pause: &[&[u8]] = &[b"CLIENT", b"PAUSE", b"60000", b"WRITE"];
     control.call(pause, SOON).await.unwrap();
-    waiting.send("SET k w\r\n").await;
-    waiting.expect_silence().await;
+    waiting.send_unanswered("SET k w\r\n").await;
     let kill: &[&[u8]] = &[b"CLIENT", b"KILL", b"TYPE", b"normal"];
     control.call(kill, SOON).await.unwrap();
     control.call(&[b"CLIENT", b"UNPAUSE"], SOON).await.unwrap();
     waiting.expect_end().await;
-    idle.send("GET k\r\n").await;
-    idle.expect("$1\r\nv\r\n").await;
+    idle.exchange("GET k\r\n", "$1\r\nv\r\n").await;
     assert_eq!(lab.session.ended(), None);
 }
 
 #[tokio::test]
 async fn hostile_neighbours_change_nothing_for_the_others() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let bad: [&[u8]; 6] = [
         b"*1\r\n$x\r\n",
         b"*2\r\n$3\r\nGET\r\n$1\r\nkk\r\n",
@@ -532,15 +491,13 @@ async fn who_needs_a_connection_of_its_own_when_there_may_be_no_more_is_told_so(
     let lab = Lab::with(plan).await;
     lab.commit_ever();
     let (mut first, mut second) = (lab.client().await, lab.client().await);
-    first.send("WATCH k\r\n").await;
-    first.expect("+OK\r\n").await;
+    first.exchange("WATCH k\r\n", "+OK\r\n").await;
     second.send("WATCH k\r\n").await;
     assert_eq!(second.rest().await, b"-ERR max number of clients reached\r\n");
     drop(first);
     lab.env.sleep(A_WHILE).await;
     let mut third = lab.client().await;
-    third.send("WATCH k\r\n").await;
-    third.expect("+OK\r\n").await;
+    third.exchange("WATCH k\r\n", "+OK\r\n").await;
 }
 
 #[tokio::test]
@@ -591,8 +548,7 @@ async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connecti
         .await;
     assert_eq!(full.unwrap().as_error(), None);
     for mut client in [lab.client().await, lab.client().await, lab.client().await] {
-        client.send("SET k v\r\n").await;
-        client.expect("+OK\r\n").await;
+        client.exchange("SET k v\r\n", "+OK\r\n").await;
     }
 }
 
@@ -605,14 +561,11 @@ async fn a_script_asks_for_no_fence_where_nothing_may_be_shared() {
     .await;
     lab.commit_ever();
     let mut direct = lab.direct().await;
-    direct.send("ACL SETUSER default -echo\r\n").await;
-    direct.expect("+OK\r\n").await;
+    direct.exchange("ACL SETUSER default -echo\r\n", "+OK\r\n").await;
     let (mut first, mut client) = (lab.client().await, lab.client().await);
-    first.send("PING\r\n").await;
-    first.expect("+PONG\r\n").await;
+    first.exchange("PING\r\n", "+PONG\r\n").await;
     lab.env.sleep(A_WHILE).await;
-    client.send("EVAL return(1) 0\r\n").await;
-    client.expect(":1\r\n").await;
+    client.exchange("EVAL return(1) 0\r\n", ":1\r\n").await;
     lab.env.sleep(4 * A_WHILE).await;
     assert_eq!(lab.session.ended(), None);
 }

@@ -17,15 +17,13 @@ fn memory() -> u64 {
 #[tokio::test]
 async fn a_pipeline_of_large_answers_takes_little_memory() {
     const VALUE: usize = 10 * 1024 * 1024;
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut control = lab.server.control(&lab.env).await;
     let value = vec![b'x'; VALUE];
     let set: &[&[u8]] = &[b"SET", b"k", &value];
     control.call(set, SOON).await.unwrap();
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
     let before = memory();
     // The replies add up to 600 MB.
     client.send("GET k\r\n".repeat(60)).await;

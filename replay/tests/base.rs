@@ -40,9 +40,7 @@ const DEBUG: [&str; 2] = ["--enable-debug-command", "local"];
 
 #[tokio::test]
 async fn h19_a_replica_begins_from_the_base_and_is_equal_to_one_that_had_every_byte() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let at = write_keys(&journal);
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let master = format!("127.0.0.1 {}", replay.port);
@@ -74,9 +72,7 @@ async fn h19_a_replica_begins_from_the_base_and_is_equal_to_one_that_had_every_b
 
 #[tokio::test]
 async fn h16_a_base_that_is_damaged_or_gone_midway_never_looks_whole() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
     first.fed_to(write_keys(&journal)).await;
@@ -122,9 +118,7 @@ async fn h16_a_base_that_is_damaged_or_gone_midway_never_looks_whole() {
 
 #[tokio::test]
 async fn h24_a_base_that_a_replica_cannot_load_is_refused_before_it_gives_up_what_it_has() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
     first.fed_to(write_keys(&journal)).await;
@@ -155,9 +149,7 @@ async fn h24_a_base_that_a_replica_cannot_load_is_refused_before_it_gives_up_wha
 
 #[tokio::test]
 async fn a_base_that_cannot_be_had_costs_a_replica_nothing() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
     first.fed_to(write_keys(&journal)).await;

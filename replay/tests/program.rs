@@ -44,9 +44,7 @@ async fn without_endpoints_it_says_what_is_missing() {
 
 #[tokio::test]
 async fn it_serves_until_a_signal_and_then_stops_at_once() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let tail = journal.append(&[&["SELECT", "0"], &["SET", "k", "v"]]);
     for signal in [Signal::TERM, Signal::INT] {
         let port = free_port().to_string();

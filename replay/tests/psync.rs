@@ -26,9 +26,7 @@ async fn holds(redis: &common::redis::Redis, tag: &str) {
 
 #[tokio::test]
 async fn a_stock_server_is_fed_the_journal() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     write(&journal, "1");
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
@@ -54,9 +52,7 @@ async fn a_stock_server_is_fed_the_journal() {
 
 #[tokio::test]
 async fn a_cut_link_continues_without_a_full_sync() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let first = replay("127.0.0.1:0", &[&node]).await;
     let mut redis = first.replica().await;
     redis.fed_to(write(&journal, "1")).await;
@@ -94,9 +90,7 @@ async fn a_cut_link_continues_without_a_full_sync() {
 
 #[tokio::test]
 async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sync() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
     let ended_b = write(&journal, "1");
@@ -138,9 +132,7 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
 
 #[tokio::test]
 async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     write(&journal, "1");
     let redis = replay.replica().await;
@@ -193,9 +185,7 @@ async fn h07_a_damaged_record_is_read_from_another_node() {
 
 #[tokio::test]
 async fn a_foreign_replica_takes_a_full_sync() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = common::redis::Redis::start(&[]).await;
     redis.call(&["SET", "stale", "1"]).await;
@@ -207,9 +197,7 @@ async fn a_foreign_replica_takes_a_full_sync() {
 
 #[tokio::test]
 async fn garbage_on_the_port_is_answered_or_closed_and_harms_nobody() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
     let deep = "*1\r\n".repeat(100_000);

@@ -26,9 +26,7 @@ fn address(redis: &Redis) -> String {
 }
 
 async fn filled() -> (FakeJournal, FakeNode, u64) {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     journal.append(&[
         &["SELECT", "0"],
         &["SET", "a", "1"],

@@ -69,9 +69,7 @@ impl Raw {
 
 #[tokio::test]
 async fn h15_no_byte_is_added_to_a_stream_and_its_link_closes_behind_the_last_one_of_its_replid() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     journal.append(&[&["SELECT", "0"], &["SET", "a", "1"]]);
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let mut raw = Raw::ask(&replay, "? -1").await;
@@ -112,9 +110,7 @@ async fn h15_a_full_sync_goes_through_all_replids_under_the_newest() {
 
 #[tokio::test]
 async fn a_replica_that_holds_what_the_history_does_not_takes_a_full_sync() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let end_of_b = journal.append(&[&["SET", "k", "v"]]);
     journal.promote('c');
     let tail = journal.append(&[&["SET", "k", "w"]]);
@@ -130,9 +126,7 @@ async fn a_replica_that_holds_what_the_history_does_not_takes_a_full_sync() {
 
 #[tokio::test]
 async fn a_replica_that_does_not_read_is_not_read_ahead_for() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let value = "x".repeat(64 * 1024 - 100);
     for _ in 0..1000 {
         journal.append(&[&["SET", "k", &value]]);
@@ -158,9 +152,7 @@ async fn a_replica_that_does_not_read_is_not_read_ahead_for() {
 
 #[tokio::test]
 async fn many_replicas_are_served_and_one_that_goes_away_is_forgotten() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     journal.append(&[&["SET", "k", "v"]]);
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let mut raws = Vec::new();
@@ -180,9 +172,7 @@ async fn many_replicas_are_served_and_one_that_goes_away_is_forgotten() {
 
 #[tokio::test]
 async fn idle_connections_are_bounded_in_number_and_time() {
-    let journal = FakeJournal::new('a');
-    let node = journal.node("journal-1", None).await;
-    journal.promote('b');
+    let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let connect = async || TcpStream::connect(&replay.address).await.unwrap();
     let closed_within = async |conn: &mut TcpStream, d| {

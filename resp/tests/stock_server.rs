@@ -15,10 +15,10 @@ use redoubt_resp::psync::{
 use redoubt_resp::reply::{ReplyRewriter, Value, parse_frame};
 use redoubt_resp::request::{RequestEvent, RequestScanner};
 use redoubt_resp::stream::encode_command;
+use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 use redoubt_types::{Offset, ReplId};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use redoubt_test_server::{REDIS_SERVER, ServerProcess};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,6 +1,6 @@
 //! A cluster under load, for tests that send it bad input.
 
-use crate::{DevCluster, Options, Server, Tokens, Watched, connect, wait_equal};
+use crate::{DevCluster, Options, Server, Tokens, Watched, connect, query, wait_equal};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -48,11 +48,7 @@ impl Abused {
         let mut proxy = connect(self.cluster.port("proxy-1")).await;
         outcome.assert_kept_by(&mut proxy).await;
         for key in keys {
-            let there: bool = redis::cmd("EXISTS")
-                .arg(key)
-                .query_async(&mut proxy)
-                .await
-                .expect("EXISTS");
+            let there: bool = query(&mut proxy, ("EXISTS", key)).await;
             assert!(!there, "{key} is there");
         }
         let mut master = connect(self.cluster.port("master-1")).await;

@@ -1,5 +1,6 @@
 //! Keeps a copy of the whole stream from its first byte, so that a test can replay it independently of Redoubt.
 
+use crate::ensure;
 use bytes::BytesMut;
 use redoubt_client::{Client, TailEvent};
 use redoubt_rdb::empty_rdb;
@@ -75,11 +76,7 @@ impl Aside {
     pub async fn reaches(&self, offset: u64) {
         crate::eventually("the whole stream aside", Duration::from_secs(60), || {
             let len = self.len();
-            std::future::ready(if len >= offset {
-                Ok(())
-            } else {
-                Err(format!("{len} of {offset}"))
-            })
+            std::future::ready(ensure(len >= offset, format!("{len} of {offset}")))
         })
         .await;
     }
@@ -103,17 +100,14 @@ impl Aside {
         let mut replicaof = redis::cmd("REPLICAOF");
         replicaof.arg("127.0.0.1").arg(port);
         replicaof.exec_async(&mut conn).await.expect("REPLICAOF");
-        crate::eventually("a replay from the first byte", FED, || {
+        crate::eventually("a replay from the first byte", FED, || async {
             let mut conn = conn.clone();
-            async move {
-                let up = crate::info_field(&mut conn, "replication", "master_link_status").await;
-                let at = crate::info_field(&mut conn, "replication", "slave_repl_offset").await;
-                if up == "up" && at == until.to_string() {
-                    Ok(())
-                } else {
-                    Err(format!("{up} at {at} of {until}"))
-                }
-            }
+            let up = crate::info_field(&mut conn, "replication", "master_link_status").await;
+            let at = crate::info_field(&mut conn, "replication", "slave_repl_offset").await;
+            ensure(
+                up == "up" && at == until.to_string(),
+                format!("{up} at {at} of {until}"),
+            )
         })
         .await;
         Replayed { server, master }

@@ -1,7 +1,7 @@
 //! A server with its proxy and replay, on one journal of a [`NodeSet`].
 
 use crate::program::{kill, scratch_servers};
-use crate::{NodeSet, Program, Server, eventually, free_port, try_connect};
+use crate::{NodeSet, Program, Server, eventually, free_port, try_connect, try_exec};
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -73,9 +73,7 @@ impl Cell {
     /// Waits until the proxy answers a read.
     pub async fn serves(&self) {
         eventually("a cell that serves", Duration::from_secs(60), || async {
-            redis::cmd("DBSIZE")
-                .exec_async(&mut try_connect(self.port).await?)
-                .await
+            try_exec(&mut try_connect(self.port).await?, "DBSIZE").await
         })
         .await;
     }

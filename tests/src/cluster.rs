@@ -1,10 +1,11 @@
 //! Runs a whole cluster under `redoubt dev up`.
 
+use crate::ensure;
 use crate::program::{binary, kill, scratch_servers};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
-use redoubt_types::JournalName;
+use redoubt_types::{Epoch, JournalName};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -57,6 +58,39 @@ impl Default for Options {
             args: Vec::new(),
             env: Vec::new(),
         }
+    }
+}
+
+impl Options {
+    /// Sets the number of replicas.
+    pub fn replicas(self, replicas: usize) -> Options {
+        Options { replicas, ..self }
+    }
+
+    /// Sets the number of cells.
+    pub fn cells(self, cells: usize) -> Options {
+        Options { cells, ..self }
+    }
+
+    /// Sets the delay before a restart.
+    pub fn restart(self, restart: &'static str) -> Options {
+        Options { restart, ..self }
+    }
+
+    /// Sets the planted bugs and pauses.
+    pub fn bugs(self, bugs: &'static str) -> Options {
+        Options { bugs, ..self }
+    }
+
+    /// Sets whether the journal nodes use TLS.
+    pub fn tls(self, tls: bool) -> Options {
+        Options { tls, ..self }
+    }
+
+    /// Adds an argument for the components of one kind.
+    pub fn arg(mut self, kind: &'static str, arg: impl Into<String>) -> Options {
+        self.args.push((kind, arg.into()));
+        self
     }
 }
 
@@ -267,6 +301,26 @@ impl DevCluster {
         pid
     }
 
+    /// Suspends two of the three nodes, or resumes them if `stopped` is false.
+    pub fn set_quorum_stopped(&self, stopped: bool) {
+        use rustix::process::Signal;
+        for name in ["journal-1", "journal-2"] {
+            self.signal(name, if stopped { Signal::STOP } else { Signal::CONT });
+        }
+    }
+
+    /// Returns the epoch of the journal's writer, if there is one.
+    pub async fn epoch(&self) -> Option<Epoch> {
+        let described = self.journal().describe(Duration::from_secs(10)).await;
+        described.expect("the journal answers").writer.epoch
+    }
+
+    /// Waits until the server of the component `name` has the same data as `server`.
+    pub async fn wait_equal_to(&self, server: &crate::Server, name: &str) {
+        let mut conn = server.connect().await;
+        crate::wait_equal(&mut conn, &mut crate::connect(self.port(name)).await).await;
+    }
+
     /// Sends SIGKILL to a component and returns its process id.
     pub fn kill(&self, name: &str) -> u32 {
         self.signal(name, rustix::process::Signal::KILL)
@@ -284,11 +338,7 @@ impl DevCluster {
     pub async fn restarted(&self, name: &str, old: u32) {
         crate::eventually(&format!("a restart of {name}"), Duration::from_secs(30), || {
             let pid = self.component(name).pid;
-            std::future::ready(if pid.is_some_and(|p| p != old) {
-                Ok(())
-            } else {
-                Err(format!("pid {pid:?}"))
-            })
+            std::future::ready(ensure(pid.is_some_and(|p| p != old), format!("pid {pid:?}")))
         })
         .await;
     }

@@ -1,6 +1,6 @@
 //! Summarizes datasets, and formats times for `redoubt`.
 
-use crate::Server;
+use crate::{Server, exec, try_query};
 use redoubt_rdb::{RdbReader, Summary};
 use redoubt_types::WallTime;
 use std::path::Path;
@@ -17,15 +17,8 @@ pub fn summary(rdb: &Path) -> Summary {
 /// Returns the summary of a server's dataset, including expired keys.
 pub async fn held(server: &Server) -> Summary {
     let mut conn = server.connect().await;
-    redis::cmd("SAVE")
-        .exec_async(&mut conn)
-        .await
-        .expect("the server saves");
-    let dir = redis::cmd("CONFIG")
-        .arg("GET")
-        .arg("dir")
-        .query_async(&mut conn)
-        .await;
+    exec(&mut conn, "SAVE").await;
+    let dir = try_query(&mut conn, ("CONFIG", "GET", "dir")).await;
     let (_, dir): (String, String) = dir.expect("its directory");
     summary(&Path::new(&dir).join("dump.rdb"))
 }

@@ -89,3 +89,12 @@ pub async fn take_over_and_write(journal: &Client, key: &[u8], value: &[u8]) {
     let appended = appender.next().await.expect("the lawful writer writes");
     assert_eq!(appended.end, appender.end());
 }
+
+/// Returns the journal's tail.
+///
+/// # Panics
+/// When the journal does not respond `within` the timeout.
+pub async fn tail_of(journal: &Client, within: Duration) -> redoubt_types::Offset {
+    let described = journal.describe(within).await;
+    described.expect("the journal answers").position.tail
+}

@@ -15,6 +15,7 @@ mod authority;
 mod cell;
 mod client_program;
 mod cluster;
+mod commands;
 mod dataset;
 mod dice;
 mod disk;
@@ -42,18 +43,19 @@ pub use authority::Authority;
 pub use cell::Cell;
 pub use client_program::ClientProgram;
 pub use cluster::{Component, DevCluster, Options, certificate};
+pub use commands::{exec, query, try_exec, try_query};
 pub use dataset::{held, shown, summary};
 pub use dice::Dice;
 pub use disk::{flip, place_in, place_of};
 pub use equal::{assert_equal, differences, differences_but_in_time, wait_equal};
 pub use forward::Forward;
-pub use journal::{contains, served, take_over_and_write};
+pub use journal::{contains, served, tail_of, take_over_and_write};
 pub use kinds::{run, write_all_types};
 pub use linear::{Did, Operation, is_linearizable};
 pub use marker::Marker;
 pub use namespace::{in_private_network, isolated, run_again};
 pub use node_set::NodeSet;
-pub use past::{assert_any_moment_is_restored, restore};
+pub use past::{assert_any_moment_is_restored, assert_restored, restore};
 pub use program::{Program, binary, on_path, redoubt, redoubt_in};
 pub use raw::Raw;
 pub use redoubt_env::planted::assert_catches;
@@ -86,6 +88,27 @@ where
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
+}
+
+/// Waits until the log that `read` returns contains `text`.
+///
+/// # Panics
+/// When `within` has passed. The message contains the log.
+pub async fn wait_for_log(text: &str, within: Duration, read: impl Fn() -> String) {
+    eventually(&format!("a log line with {text:?}"), within, || {
+        let log = read();
+        std::future::ready(ensure(log.contains(text), log))
+    })
+    .await;
+}
+
+/// Returns the number in the environment variable `name`, if the variable is set.
+///
+/// # Panics
+/// When the value is no number.
+pub fn env_number(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|e| panic!("{name}={text}: {e}")))
 }
 
 /// Returns `Err(error)` unless `condition` holds. It turns a condition into a check for [`eventually`].

@@ -45,18 +45,27 @@ pub async fn assert_any_moment_is_restored(
             }
         };
         let file = dir.join(format!("{n}.rdb"));
-        let (code, out, err) = restore(cluster, to, &value, &file).await;
-        assert_eq!(code, 0, "{to} {value}: {out}{err}");
-        assert!(
-            out.contains(&format!("up to offset {end} ")),
-            "{to} {value}: {out}"
-        );
-        let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
-        let (made, expected) = (summary(&file), held(&replayed.server).await);
-        assert_eq!(
-            (made.digest, made.keys),
-            (expected.digest, expected.keys),
-            "{to} {value}"
-        );
+        let result = restore(cluster, to, &value, &file).await;
+        assert_restored(aside, &format!("{to} {value}"), result, &file, end).await;
     }
+}
+
+/// Asserts that `redoubt restore` succeeded with `result`, and that its `file` equals a replay of the stream up to `end`.
+pub async fn assert_restored(
+    aside: &Aside,
+    what: &str,
+    result: (i32, String, String),
+    file: &Path,
+    end: u64,
+) {
+    let (code, out, err) = result;
+    assert_eq!(code, 0, "{what}: {out}{err}");
+    assert!(out.contains(&format!("up to offset {end} ")), "{what}: {out}");
+    let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
+    let (made, expected) = (summary(file), held(&replayed.server).await);
+    assert_eq!(
+        (made.digest, made.keys),
+        (expected.digest, expected.keys),
+        "{what}"
+    );
 }

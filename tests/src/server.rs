@@ -1,8 +1,9 @@
 //! Starts stock servers for a test, and connects to them.
 
+use crate::query;
 use redis::aio::MultiplexedConnection;
-use std::path::Path;
 use redoubt_test_server::ServerProcess;
+use std::path::Path;
 use std::time::Duration;
 
 /// A running redis-server. Dropping the handle kills it.
@@ -112,11 +113,7 @@ pub async fn try_connect_as(
 /// # Panics
 /// When the server does not answer or has no such field.
 pub async fn info_field(conn: &mut MultiplexedConnection, section: &str, field: &str) -> String {
-    let text: String = redis::cmd("INFO")
-        .arg(section)
-        .query_async(conn)
-        .await
-        .expect("INFO");
+    let text: String = query(conn, ("INFO", section)).await;
     let line = text
         .lines()
         .find_map(|l| l.strip_prefix(field)?.strip_prefix(':'));

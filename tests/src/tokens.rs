@@ -3,6 +3,7 @@
 //! The clients run at full speed while a test waits for [`Tokens::progress`], and for a moment afterwards. A fault that
 //! follows therefore meets writes in flight. At other times they send one command per tick and leave the CPU to other tests.
 
+use crate::{ensure, query, try_query};
 use redis::aio::MultiplexedConnection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,13 +42,7 @@ impl Outcome {
     pub async fn assert_kept_by(&self, conn: &mut MultiplexedConnection) {
         let lists: BTreeSet<&String> = self.acked.keys().chain(self.seen.keys()).collect();
         for list in lists {
-            let held: Vec<u64> = redis::cmd("LRANGE")
-                .arg(list)
-                .arg(0)
-                .arg(-1)
-                .query_async(conn)
-                .await
-                .expect("LRANGE");
+            let held: Vec<u64> = query(conn, ("LRANGE", list, 0, -1)).await;
             assert!(
                 held.windows(2).all(|w| w[0] < w[1]),
                 "{list} holds tokens twice or out of order: {held:?}"
@@ -155,11 +150,7 @@ impl Tokens {
         crate::eventually("acknowledged writes", within, || {
             self.full_speed_for(FULL_SPEED_LASTS);
             let now = self.acked();
-            std::future::ready(if now >= from + more {
-                Ok(())
-            } else {
-                Err(format!("{now} after {from}"))
-            })
+            std::future::ready(ensure(now >= from + more, format!("{now} after {from}")))
         })
         .await;
     }
@@ -196,11 +187,7 @@ async fn write(shared: Arc<Shared>, list: String) {
             shared.pace().await;
             // Each token is sent only once. A token without a reply may or may not be stored.
             token += 1;
-            let pushed: redis::RedisResult<u64> = redis::cmd("RPUSH")
-                .arg(&list)
-                .arg(token)
-                .query_async(&mut conn)
-                .await;
+            let pushed: redis::RedisResult<u64> = try_query(&mut conn, ("RPUSH", &list, token)).await;
             if pushed.is_err() {
                 shared.broken.fetch_add(1, Ordering::SeqCst);
                 break;
@@ -221,12 +208,7 @@ async fn read(shared: Arc<Shared>, list: String) {
     while let Some(mut conn) = connection(&shared).await {
         while !shared.stop.load(Ordering::SeqCst) {
             shared.pace().await;
-            let newest: redis::RedisResult<Vec<u64>> = redis::cmd("LRANGE")
-                .arg(&list)
-                .arg(-3)
-                .arg(-1)
-                .query_async(&mut conn)
-                .await;
+            let newest: redis::RedisResult<Vec<u64>> = try_query(&mut conn, ("LRANGE", &list, -3, -1)).await;
             match newest {
                 Ok(newest) => {
                     shared

@@ -53,13 +53,7 @@ fn objects(lines: &str) -> Vec<Value> {
 /// Takes over 10 s: it runs each admin command on a whole cluster.
 #[tokio::test]
 async fn each_action_is_recorded_once_with_its_certificate_and_address() {
-    let cluster = DevCluster::start(Options {
-        tls: true,
-        cells: 2,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().tls(true).cells(2).replicas(0)).await;
     let (dir, endpoints) = (cluster.dir.join("tls"), cluster.endpoints().join(","));
     let (admin, reader) = (sign(&dir, NAME, "admin"), sign(&dir, "reports", "reader"));
     run(&mut connect(cluster.port("proxy-1")).await, "SET key value").await;

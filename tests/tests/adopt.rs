@@ -4,8 +4,8 @@ use redis::aio::MultiplexedConnection;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_tests::{
-    Program, REDIS_SERVER, Scrape, Server, Tokens, assert_catches, connect, eventually, free_address, held,
-    redoubt, run, stock, summary, try_connect, write_all_types,
+    Program, REDIS_SERVER, Scrape, Server, Tokens, assert_catches, connect, ensure, eventually, free_address,
+    held, query, redoubt, run, stock, summary, try_connect, write_all_types,
 };
 use redoubt_types::Offset;
 use std::path::Path;
@@ -239,11 +239,7 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     let (_proxy, port) = journal.proxy(&next, "cell-2");
     let mut client = serves(port).await;
     outcome.assert_kept_by(&mut client).await;
-    let through: String = redis::cmd("GET")
-        .arg("through")
-        .query_async(&mut client)
-        .await
-        .unwrap();
+    let through: String = query(&mut client, ("GET", "through")).await;
     assert_eq!(through, "proxy");
     journal.assert_exports(&next, "taken-over.rdb").await;
     let left = std::fs::read_dir(journal.dir.path()).unwrap().flatten();
@@ -356,24 +352,18 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
         Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", replay.0, replay.1]).await;
     for holder in [&server, &replica] {
         let conn = holder.connect().await;
-        eventually("its length is as wrong as before", SOON, || {
+        eventually("its length is as wrong as before", SOON, || async {
             let mut conn = conn.clone();
-            async move {
-                match redis::cmd("XLEN").arg("stream").query_async(&mut conn).await {
-                    Ok(6_u32) => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
+            match redis::cmd("XLEN").arg("stream").query_async(&mut conn).await {
+                Ok(6_u32) => Ok(()),
+                other => Err(format!("{other:?}")),
             }
         })
         .await;
     }
     eventually("the replica is known to follow", SOON, || async {
         let status = journal.status().await;
-        if status.contains(" online ") {
-            Ok(())
-        } else {
-            Err(status)
-        }
+        ensure(status.contains(" online "), status)
     })
     .await;
     let compact = ["compact", "--endpoints", &journal.endpoints, "--timeout", "60s"];
@@ -415,11 +405,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
     run(&mut direct, "SET on 1").await;
     let kept: (String, i32) = (
         info_role(&mut direct).await,
-        redis::cmd("GET")
-            .arg("kept")
-            .query_async(&mut direct)
-            .await
-            .unwrap(),
+        query(&mut direct, ("GET", "kept")).await,
     );
     assert_eq!(kept, ("master".to_owned(), 1));
     let (code, _, err) = redoubt(&["adopt", "--endpoints", &journal.endpoints, &server.address()]).await;
@@ -427,7 +413,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
 }
 
 async fn info_role(conn: &mut MultiplexedConnection) -> String {
-    let role: redis::Value = redis::cmd("ROLE").query_async(conn).await.unwrap();
+    let role: redis::Value = query(conn, "ROLE").await;
     let redis::Value::Array(role) = role else {
         panic!("{role:?}")
     };

@@ -1,8 +1,8 @@
 //! When no journal node is left, any moment can be restored from the archive alone.
 
 use redoubt_tests::{
-    Aside, ClientProgram, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, connect,
-    eventually, flip, free_address, held, run, shown, summary, wait_equal, write_all_types,
+    Aside, ClientProgram, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_restored,
+    connect, eventually, flip, free_address, run, shown, summary, tail_of, wait_equal, write_all_types,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -58,14 +58,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     cluster.fold().await;
     tokens.progress(1000, SOON).await;
     drop(tokens.stop().await);
-    let tail = cluster
-        .journal()
-        .describe(SOON)
-        .await
-        .unwrap()
-        .position
-        .tail
-        .get();
+    let tail = tail_of(&cluster.journal(), SOON).await.get();
     aside.reaches(tail).await;
     let listed = archived(&cluster, &url, tail, 1).await;
     let endpoints = cluster.endpoints().join(",");
@@ -114,19 +107,8 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
             "--redis-server",
             REDIS_SERVER,
         ];
-        let (code, out, err) = cluster.redoubt(&args).await;
-        assert_eq!(code, 0, "{to} {value}: {out}{err}");
-        assert!(
-            out.contains(&format!("up to offset {end} ")),
-            "{to} {value}: {out}"
-        );
-        let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
-        let (made, expected) = (summary(&file), held(&replayed.server).await);
-        assert_eq!(
-            (made.digest, made.keys),
-            (expected.digest, expected.keys),
-            "{to} {value}"
-        );
+        let result = cluster.redoubt(&args).await;
+        assert_restored(&aside, &format!("{to} {value}"), result, &file, end).await;
     }
     let (code, out, err) = cluster.redoubt(&["tail", "--archive", &url]).await;
     assert_eq!(code, 0, "{err}");
@@ -242,14 +224,7 @@ async fn an_archive_in_s3_is_written_and_read() {
     let endpoints = cluster.endpoints().join(",");
     let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
     assert_eq!(code, 0, "{out}{err}");
-    let tail = cluster
-        .journal()
-        .describe(SOON)
-        .await
-        .unwrap()
-        .position
-        .tail
-        .get();
+    let tail = tail_of(&cluster.journal(), SOON).await.get();
     archived(&cluster, url, tail, 1).await;
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

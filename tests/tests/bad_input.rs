@@ -281,13 +281,11 @@ async fn replicas_that_do_not_read_cost_little_memory_and_hold_up_nobody() {
         .await
         .unwrap();
     let mut fed = connect(abused.cluster.port("replica-1")).await;
-    eventually("the write on a replica that reads", SOON, || {
+    eventually("the write on a replica that reads", SOON, || async {
         let mut fed = fed.clone();
-        async move {
-            let mut get = redis::cmd("GET");
-            let read: Option<i64> = get.arg("written").query_async(&mut fed).await.unwrap();
-            read.ok_or("it is not there")
-        }
+        let mut get = redis::cmd("GET");
+        let read: Option<i64> = get.arg("written").query_async(&mut fed).await.unwrap();
+        read.ok_or("it is not there")
     })
     .await;
     let link = info_field(&mut fed, "replication", "master_link_status").await;

@@ -27,11 +27,9 @@ fn invalidation(key: &str) -> String {
 async fn a_write_is_acknowledged_only_when_caches_have_heard_of_it() {
     let late = Marker::new("pause_caching_clients");
     for shared in ["true", "false"] {
-        let options = Options {
-            bugs: late.planted(),
-            args: vec![("proxy", format!("--shared-upstream={shared}"))],
-            ..Options::default()
-        };
+        let options = Options::default()
+            .bugs(late.planted())
+            .arg("proxy", format!("--shared-upstream={shared}"));
         let mut cluster = DevCluster::start(options).await;
         let port = cluster.port("proxy-1");
         let mut reader = caching(port, "k").await;

@@ -3,7 +3,8 @@
 use crate::feed::{Feed, KEY, field_times, let_short_times_end, write};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Dice, Options, Server, assert_catches, connect, eventually, run, stock, write_all_types,
+    DevCluster, Dice, Options, Server, assert_catches, connect, ensure, eventually, exec, query, run, stock,
+    wait_for_log, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,30 +17,21 @@ const KILLS: u64 = 20;
 const KILLS_UNCOMPARED_MAX: u64 = 40;
 
 async fn cluster() -> DevCluster {
-    let options = Options {
-        replicas: 0,
-        ..Options::default()
-    };
+    let options = Options::default().replicas(0);
     DevCluster::start(options).await
 }
 
 async fn get(conn: &mut MultiplexedConnection, key: &str) -> Option<String> {
-    redis::cmd("GET").arg(key).query_async(conn).await.unwrap()
+    query(conn, ("GET", key)).await
 }
 
 /// Waits until the target has `value` under `key`.
 async fn has(feed: &Feed, key: &str, value: &str) {
     let target = feed.server.connect().await;
-    eventually("an effect on the target", SOON, || {
+    eventually("an effect on the target", SOON, || async {
         let mut target = target.clone();
-        async move {
-            let found = get(&mut target, key).await;
-            if found.as_deref() == Some(value) {
-                Ok(())
-            } else {
-                Err(format!("{found:?}"))
-            }
-        }
+        let found = get(&mut target, key).await;
+        ensure(found.as_deref() == Some(value), format!("{found:?}"))
     })
     .await;
 }
@@ -124,11 +116,7 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
             // The random commands flush often, and leave few keys. A slow replay needs longer for this base than it lives.
             commands += writers.stop().await;
             let keys: Vec<_> = (0..1000).map(|n| (format!("filler:{n}"), n)).collect();
-            redis::cmd("MSET")
-                .arg(keys)
-                .exec_async(&mut client)
-                .await
-                .unwrap();
+            exec(&mut client, ("MSET", keys)).await;
             cluster.fold().await;
             writers = Writers::start(cluster, dice.roll(1 << 30), false);
         } else if kill == kills * 3 / 4 {
@@ -160,7 +148,7 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
         if anew {
             eventually("a part of the base", SOON, || async {
                 let mut target = feed.server.connect().await;
-                let keys: u64 = redis::cmd("DBSIZE").query_async(&mut target).await.unwrap();
+                let keys: u64 = query(&mut target, "DBSIZE").await;
                 if keys > 0 { Ok(()) } else { Err(replay.log()) }
             })
             .await;
@@ -375,11 +363,7 @@ async fn only_one_program_moves_a_targets_position() {
     let second = feed.start(&[]);
     eventually("the second one begins", SOON, || {
         let log = second.log();
-        std::future::ready(if log.matches("following into it").count() == 2 {
-            Ok(())
-        } else {
-            Err(log)
-        })
+        std::future::ready(ensure(log.matches("following into it").count() == 2, log))
     })
     .await;
     for n in 0..50 {
@@ -388,15 +372,7 @@ async fn only_one_program_moves_a_targets_position() {
     has(&feed, "k", "49").await;
     has(&feed, "n", "50").await;
     // One replay detects the other and stops. Either may be the one that stops.
-    eventually("an end", SOON, || {
-        let log = second.log();
-        std::future::ready(if log.contains("another program moves its position") {
-            Ok(())
-        } else {
-            Err(log)
-        })
-    })
-    .await;
+    wait_for_log("another program moves its position", SOON, || second.log()).await;
     drop((first, second));
     feed.assert_equal_at_the_end(&cluster).await;
     cluster.down().await;
@@ -473,12 +449,7 @@ async fn a_target_that_holds_something_else_is_left_as_it_is() {
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     let mut target = feed.server.connect().await;
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
-    redis::cmd("FUNCTION")
-        .arg("LOAD")
-        .arg(library)
-        .exec_async(&mut target)
-        .await
-        .unwrap();
+    exec(&mut target, ("FUNCTION", "LOAD", library)).await;
     let (content, log) = feed.run(&[]).await;
     assert!(!content && log.contains("function libraries"), "{log}");
 

@@ -2,7 +2,7 @@
 
 use crate::feed::Feed;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, assert_equal, connect, eventually, free_base, run,
+    Authority, DevCluster, Options, Server, assert_equal, connect, eventually, free_base, query, run,
     try_connect_as, write_all_types,
 };
 use std::path::Path;
@@ -81,7 +81,7 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
             "{url}: {log}"
         );
         let mut target = try_connect_as(feed.server.port, "", PASSWORD).await.unwrap();
-        let found: usize = redis::cmd("GET").arg("n").query_async(&mut target).await.unwrap();
+        let found: usize = query(&mut target, ("GET", "n")).await;
         assert_eq!(found, n, "{url}");
     }
 

@@ -1,7 +1,7 @@
 //! In client mode, an empty target starts from the journal's base if the journal has been trimmed (docs/client-mode.md).
 
 use crate::feed::{Feed, KEY, field_times, let_short_times_end};
-use redoubt_tests::{DevCluster, Options, Server, connect, eventually, run, stock, write_all_types};
+use redoubt_tests::{DevCluster, Options, Server, connect, eventually, query, run, stock, write_all_types};
 use redoubt_types::Offset;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -43,10 +43,7 @@ async fn fold(cluster: &DevCluster) {
 }
 
 async fn dbsize(server: &Server) -> u64 {
-    redis::cmd("DBSIZE")
-        .query_async(&mut server.connect().await)
-        .await
-        .unwrap()
+    query(&mut server.connect().await, "DBSIZE").await
 }
 
 #[tokio::test]
@@ -141,7 +138,7 @@ async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_
     tokio::time::sleep(Duration::from_millis(1500)).await;
     replay.kill().await;
     let mut target = feed.server.connect().await;
-    let position: String = redis::cmd("GET").arg(KEY).query_async(&mut target).await.unwrap();
+    let position: String = query(&mut target, ("GET", KEY)).await;
     assert!(
         position.contains(" offset=0 ") && position.contains(" stage=loading:"),
         "{position}"

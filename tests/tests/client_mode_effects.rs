@@ -2,7 +2,7 @@
 
 use crate::feed::{Feed, field_times};
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{DevCluster, Options, REDIS_SERVER, Server, connect, eventually, run, stock};
+use redoubt_tests::{DevCluster, Options, REDIS_SERVER, Server, connect, query, run, stock, wait_for_log};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -82,11 +82,7 @@ async fn what_only_a_master_may_say_means_the_same_to_a_target() {
                 "HSET h1 a 1 b 2 c 3|HPEXPIRE h1 5000000 FIELDS 1 a|HPEXPIRE h1 200 FIELDS 1 b|PEXPIRE h1 7000000",
             )
             .await;
-            let dump: Vec<u8> = redis::cmd("DUMP")
-                .arg("h1")
-                .query_async(&mut client)
-                .await
-                .unwrap();
+            let dump: Vec<u8> = query(&mut client, ("DUMP", "h1")).await;
             let mut restore = redis::cmd("RESTORE");
             restore.arg("h2").arg(6_000_000).arg(dump).arg("REPLACE");
             restore.exec_async(&mut client).await.unwrap();
@@ -110,19 +106,11 @@ async fn what_a_server_refuses_to_all_but_its_master_for_a_while_is_waited_for()
     run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     let feed = Feed::new(&cluster, Server::start(&["--min-replicas-to-write", "1"]).await);
     let replay = feed.start(&["--until-tail"]);
-    eventually("it says what it waits for", SOON, || {
-        let log = replay.log();
-        std::future::ready(if log.contains("trying again: NOREPLICAS") {
-            Ok(())
-        } else {
-            Err(log)
-        })
-    })
-    .await;
+    wait_for_log("trying again: NOREPLICAS", SOON, || replay.log()).await;
     let mut target = feed.server.connect().await;
     run(&mut target, "CONFIG SET min-replicas-to-write 0").await;
     assert!(replay.ends(SOON).await.success());
-    let found: String = redis::cmd("GET").arg("k").query_async(&mut target).await.unwrap();
+    let found: String = query(&mut target, ("GET", "k")).await;
     assert_eq!(found, "v");
     cluster.down().await;
 }

@@ -2,7 +2,7 @@
 
 use crate::feed::{Feed, KEY, let_short_times_end, write};
 use redoubt_tests::{
-    DevCluster, Options, Server, connect, differences_but_in_time, run, stock, write_all_types,
+    DevCluster, Options, Server, connect, differences_but_in_time, exec, query, run, stock, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,12 +27,12 @@ async fn leave_only_what_is_in(server: &Server) {
     let mut conn = server.connect().await;
     for db in 0..4 {
         run(&mut conn, &format!("SELECT {db}")).await;
-        let keys: Vec<String> = redis::cmd("KEYS").arg("*").query_async(&mut conn).await.unwrap();
+        let keys: Vec<String> = query(&mut conn, ("KEYS", "*")).await;
         for key in keys
             .iter()
             .filter(|key| !IN.iter().any(|prefix| key.starts_with(prefix)))
         {
-            redis::cmd("DEL").arg(key).exec_async(&mut conn).await.unwrap();
+            exec(&mut conn, ("DEL", key)).await;
         }
     }
 }
@@ -99,13 +99,8 @@ async fn what_is_made_of_a_key_that_is_out_ends_replay_until_a_base_has_it() {
     let only = ["--only-prefix", "in:", "--until-tail"];
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     let mut target = feed.server.connect().await;
-    let get = async |key: &str| -> Option<String> {
-        redis::cmd("GET")
-            .arg(key)
-            .query_async(&mut feed.server.connect().await)
-            .await
-            .unwrap()
-    };
+    let get =
+        async |key: &str| -> Option<String> { query(&mut feed.server.connect().await, ("GET", key)).await };
     let (content, log) = feed.run(&only).await;
     assert!(
         !content && log.contains("RENAME before") && log.contains("redoubt compact"),
@@ -124,7 +119,7 @@ async fn what_is_made_of_a_key_that_is_out_ends_replay_until_a_base_has_it() {
         (get("in:3").await, get("in:2").await),
         (Some("b".to_owned()), Some("d".to_owned()))
     );
-    let keys: u64 = redis::cmd("DBSIZE").query_async(&mut target).await.unwrap();
+    let keys: u64 = query(&mut target, "DBSIZE").await;
     assert_eq!(keys, 3, "these two and the position");
     let (content, log) = feed.run(&["--until-tail"]).await;
     assert!(
@@ -165,16 +160,8 @@ async fn what_is_filtered_stays_out_and_is_remembered() {
     println!("took {:?}", began.elapsed());
     let mut keys = Vec::new();
     for db in 0..3 {
-        redis::cmd("SELECT")
-            .arg(db)
-            .exec_async(&mut target)
-            .await
-            .unwrap();
-        let found: Vec<String> = redis::cmd("KEYS")
-            .arg("*")
-            .query_async(&mut target)
-            .await
-            .unwrap();
+        exec(&mut target, ("SELECT", db)).await;
+        let found: Vec<String> = query(&mut target, ("KEYS", "*")).await;
         keys.push(found);
     }
     assert_eq!(

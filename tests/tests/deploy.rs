@@ -11,7 +11,7 @@ mod site;
 use crate::packages::SOON;
 use crate::packages::machine::Machine;
 use crate::packages::page::{Block, Page};
-use redoubt_tests::eventually;
+use redoubt_tests::{ensure, eventually};
 use serde_json::Value;
 use site::{CELLS, HOSTS, NODES, STORE, Site};
 use std::collections::BTreeSet;
@@ -174,9 +174,7 @@ async fn writes_go_on(client: &Machine) {
     eventually("writes through both cells", SOON, || async {
         let new = acknowledged(client).split_off(before);
         let odd = new.iter().filter(|n| *n % 2 == 1).count();
-        (odd.min(new.len() - odd) >= 5)
-            .then_some(())
-            .ok_or(format!("{new:?}"))
+        ensure(odd.min(new.len() - odd) >= 5, format!("{new:?}"))
     })
     .await;
 }

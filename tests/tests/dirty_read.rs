@@ -1,32 +1,20 @@
 //! No client sees a write that could still be lost.
 
 use crate::hunt::{Plan, hunt};
-use redoubt_tests::{DevCluster, Options, Raw, assert_catches, connect, eventually};
-use rustix::process::Signal;
+use redoubt_tests::{
+    DevCluster, Options, Raw, assert_catches, connect, ensure, env_number, eventually, query,
+};
 use std::time::{Duration, SystemTime};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Suspends two of the three nodes, or resumes them if `stopped` is false.
-fn quorum_stopped(cluster: &DevCluster, stopped: bool) {
-    for name in ["journal-1", "journal-2"] {
-        cluster.signal(name, if stopped { Signal::STOP } else { Signal::CONT });
-    }
-}
-
 /// Waits until the master holds `value` under `key`, which shows that it executed the command.
 async fn executed(cluster: &DevCluster, key: &str, value: &str) {
     let master = connect(cluster.port("master-1")).await;
-    eventually("execution by the master", SOON, || {
+    eventually("execution by the master", SOON, || async {
         let mut master = master.clone();
-        async move {
-            let held: Option<String> = redis::cmd("GET").arg(key).query_async(&mut master).await.unwrap();
-            if held.as_deref() == Some(value) {
-                Ok(())
-            } else {
-                Err(format!("{held:?}"))
-            }
-        }
+        let held: Option<String> = query(&mut master, ("GET", key)).await;
+        ensure(held.as_deref() == Some(value), format!("{held:?}"))
     })
     .await;
 }
@@ -56,7 +44,7 @@ async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
         .await;
 
-    quorum_stopped(&cluster, true);
+    cluster.set_quorum_stopped(true);
     writer.send(&[b"SET", b"k", b"new"]).await;
     executed(&cluster, "k", "new").await;
     reader.send(&[b"GET", b"k"]).await;
@@ -73,7 +61,7 @@ async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
         .stays_silent(silence, "a message published behind it")
         .await;
 
-    quorum_stopped(&cluster, false);
+    cluster.set_quorum_stopped(false);
     writer.expect("+OK\r\n", SOON).await;
     reader.expect("$3\r\nnew\r\n", SOON).await;
     let answers = "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$3\r\nnew\r\n:1\r\n-ERR value is not an integer or out of range\r\n";
@@ -93,7 +81,7 @@ async fn past_the_deadline_the_reader_is_closed_and_shown_nothing() {
     })
     .await;
     let (mut writer, mut reader) = (client(&cluster).await, client(&cluster).await);
-    quorum_stopped(&cluster, true);
+    cluster.set_quorum_stopped(true);
     writer.send(&[b"SET", b"k", b"new"]).await;
     executed(&cluster, "k", "new").await;
     reader.send(&[b"GET", b"k"]).await;
@@ -103,7 +91,7 @@ async fn past_the_deadline_the_reader_is_closed_and_shown_nothing() {
     reader
         .closes_without_a_byte(Duration::from_secs(8), "a read of it")
         .await;
-    quorum_stopped(&cluster, false);
+    cluster.set_quorum_stopped(false);
     // The write was never acknowledged, so it may or may not survive. A read now returns only durable data.
     let mut later = client(&cluster).await;
     later.send(&[b"GET", b"k"]).await;
@@ -116,16 +104,11 @@ const READS: u64 = 100_000;
 /// The number of faults in such a hunt.
 const BLOWS: u64 = 7;
 
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|e| panic!("{variable}={text}: {e}")))
-}
-
 fn plan(shared: bool) -> Plan {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     Plan {
-        seed: number("HUNT_SEED").unwrap_or(now.as_nanos() as u64),
-        reads: number("HUNT_READS").unwrap_or(READS),
+        seed: env_number("HUNT_SEED").unwrap_or(now.as_nanos() as u64),
+        reads: env_number("HUNT_READS").unwrap_or(READS),
         blows: BLOWS,
         shared,
         unclear: true,

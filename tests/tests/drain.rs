@@ -2,7 +2,7 @@
 
 use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
-use redoubt_tests::{Options, assert_catches, connect, eventually};
+use redoubt_tests::{Options, assert_catches, connect, eventually, query, try_query};
 use redoubt_types::HolderId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -68,11 +68,7 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
 const STOPS: usize = 2;
 
 async fn stopped_under_load(shared: bool) {
-    let cluster = unserved(Options {
-        restart: "never",
-        ..Options::default()
-    })
-    .await;
+    let cluster = unserved(Options::default().restart("never")).await;
     let shared = format!("--shared-upstream={shared}");
     let proxy = Standby::start_with(&cluster, cluster.port("master-1"), None, &[&shared]).await;
     let acked = Arc::new(AtomicUsize::new(0));
@@ -82,12 +78,7 @@ async fn stopped_under_load(shared: bool) {
     // A blocked client gets no reply, and the proxy must not wait for it.
     let blocked = tokio::spawn({
         let mut blocked = connect(proxy.port).await;
-        async move {
-            redis::cmd("BLPOP")
-                .arg(&["none", "0"])
-                .query_async::<redis::Value>(&mut blocked)
-                .await
-        }
+        async move { try_query::<redis::Value>(&mut blocked, ("BLPOP", "none", "0")).await }
     });
     eventually("some pipelines are under way", SOON, || {
         let n = acked.load(Ordering::SeqCst);
@@ -128,7 +119,7 @@ async fn stopped_under_load(shared: bool) {
         ("the journal", rebuilt.port),
     ] {
         let mut conn = connect(port).await;
-        let size: usize = redis::cmd("DBSIZE").query_async(&mut conn).await.expect("DBSIZE");
+        let size: usize = query(&mut conn, "DBSIZE").await;
         assert_eq!(
             size, all,
             "{what} has other writes than were acknowledged: {counts:?}"
@@ -138,11 +129,7 @@ async fn stopped_under_load(shared: bool) {
                 format!("{key}:{}", count.saturating_sub(1)),
                 format!("{key}:{count}"),
             );
-            let has: usize = redis::cmd("EXISTS")
-                .arg(&[last, next])
-                .query_async(&mut conn)
-                .await
-                .expect("EXISTS");
+            let has: usize = query(&mut conn, ("EXISTS", last, next)).await;
             assert_eq!(has, 1, "{what}: of client {key} {count} writes were acknowledged");
         }
     }

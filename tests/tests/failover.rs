@@ -2,7 +2,10 @@
 //! under a new epoch. No write that was acknowledged or read is lost.
 
 use redoubt_client::Description;
-use redoubt_tests::{DevCluster, Dice, Marker, Options, Tokens, assert_catches, connect, eventually, info_field, wait_equal};
+use redoubt_tests::{
+    DevCluster, Dice, Marker, Options, Tokens, assert_catches, connect, ensure, eventually, info_field,
+    wait_equal,
+};
 use redoubt_types::Epoch;
 use rustix::process::Signal;
 use std::sync::Arc;
@@ -130,11 +133,7 @@ async fn kill_and_wait(
     let epoch_before = before.writer.epoch;
     eventually("a new epoch", AGAIN, || async {
         let now = described(cluster).await.writer.epoch;
-        if now > epoch_before {
-            Ok(())
-        } else {
-            Err(format!("{now:?}"))
-        }
+        ensure(now > epoch_before, format!("{now:?}"))
     })
     .await;
     // The killed processes acknowledge nothing more, so this progress belongs to the new epoch.
@@ -245,11 +244,7 @@ async fn proxy_killed_before_the_lineage_record(cluster: &DevCluster, tokens: &T
     cluster.kill("master-1");
     eventually("a promotion without a name", AGAIN, || async {
         let held = cluster.log("proxy-1").matches(HELD).count() > held_before;
-        if held {
-            Ok(())
-        } else {
-            Err("the proxy is not there yet")
-        }
+        ensure(held, "the proxy is not there yet")
     })
     .await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -297,10 +292,7 @@ async fn proxy_killed_before_the_lineage_record(cluster: &DevCluster, tokens: &T
 #[tokio::test]
 async fn a_proxy_killed_between_no_one_and_the_lineage_record_is_finished_by_the_next() {
     let pause = Marker::new("pause_before_lineage");
-    let options = Options {
-        bugs: pause.planted(),
-        ..Options::default()
-    };
+    let options = Options::default().bugs(pause.planted());
     let mut cluster = DevCluster::start(options).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 8, "failover");
     for _ in 0..2 {
@@ -363,11 +355,7 @@ async fn a_random_mix_of_kills_loses_nothing() {
     );
     println!("REDOUBT_TEST_SEED={seed}");
     let pause = Marker::new("pause_before_lineage");
-    let options = Options {
-        bugs: pause.planted(),
-        restart: "200ms",
-        ..Options::default()
-    };
+    let options = Options::default().bugs(pause.planted()).restart("200ms");
     let mut cluster = DevCluster::start(options).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 8, "mix");
     for round in random_rounds(seed, 6) {

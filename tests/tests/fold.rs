@@ -4,7 +4,8 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     Aside, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_catches, assert_equal, connect, eventually, info_field, run, wait_equal, write_all_types,
+    assert_catches, assert_equal, connect, ensure, eventually, info_field, run, try_query, wait_equal,
+    write_all_types,
 };
 use redoubt_types::{Base, BaseName};
 use std::path::Path;
@@ -393,11 +394,7 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
     assert_equal(&mut rebuilt.connect().await, &mut replayed).await;
     eventually("no litter", SOON, || {
         let left = litter(&cluster);
-        std::future::ready(if left.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("{left:?}"))
-        })
+        std::future::ready(ensure(left.is_empty(), format!("{left:?}")))
     })
     .await;
     cluster.down().await;
@@ -435,16 +432,10 @@ async fn compact_folds_now_and_says_what_came_of_it() {
     assert!(err.contains(&address) && err.contains("differs"), "{err}");
     assert_eq!(self::base(&cluster).await.map(|b| b.name), Some(base.name));
     let mut master = connect(cluster.port("master-1")).await;
-    eventually("the replica is equal again", SOON, || {
+    eventually("the replica is equal again", SOON, || async {
         let mut replica = replica.clone();
-        async move {
-            let value: String = redis::cmd("GET")
-                .arg("s")
-                .query_async(&mut replica)
-                .await
-                .unwrap_or_default();
-            if value == "v" { Ok(()) } else { Err(value) }
-        }
+        let value: String = try_query(&mut replica, ("GET", "s")).await.unwrap_or_default();
+        if value == "v" { Ok(()) } else { Err(value) }
     })
     .await;
     wait_equal(&mut replica, &mut master).await;
@@ -505,11 +496,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
             let told = cluster.redoubt(&["status", "--endpoints", &endpoints]).await.1;
             let mut lines = told.lines();
             let is_so = lines.any(|line| line.contains(&address) && line.contains(state));
-            if is_so && told.contains(&alarm) == differs {
-                Ok(())
-            } else {
-                Err(told)
-            }
+            ensure(is_so && told.contains(&alarm) == differs, told)
         })
         .await;
     }

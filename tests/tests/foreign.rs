@@ -4,10 +4,9 @@
 use crate::standby::{Interposed, Mode, Standby};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Raw, Server, Tokens, assert_catches, assert_equal, connect, eventually, info_field,
-    redoubt, try_connect, wait_equal,
+    DevCluster, Options, Raw, Server, Tokens, assert_catches, assert_equal, connect, ensure, eventually,
+    exec, info_field, query, redoubt, try_connect, try_query, wait_equal,
 };
-use redoubt_types::Epoch;
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -28,17 +27,7 @@ async fn journal_without_a_writer() -> DevCluster {
 }
 
 async fn set(conn: &mut MultiplexedConnection, key: &str, value: &str) {
-    redis::cmd("SET")
-        .arg(key)
-        .arg(value)
-        .exec_async(conn)
-        .await
-        .expect("SET");
-}
-
-async fn epoch(cluster: &DevCluster) -> Option<Epoch> {
-    let described = cluster.journal().describe(SOON).await;
-    described.expect("the journal answers").writer.epoch
+    exec(conn, ("SET", key, value)).await;
 }
 
 /// Waits until the proxy serves, and returns the result of the first read of `k`.
@@ -59,17 +48,8 @@ async fn with_data(args: &[&str]) -> Server {
     }
     set(&mut conn, "k", "another's").await;
     let load = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
-    redis::cmd("FUNCTION")
-        .arg("LOAD")
-        .arg(load)
-        .exec_async(&mut conn)
-        .await
-        .unwrap();
-    redis::cmd("XADD")
-        .arg(&["x", "1-1", "f", "v"])
-        .exec_async(&mut conn)
-        .await
-        .unwrap();
+    exec(&mut conn, ("FUNCTION", "LOAD", load)).await;
+    exec(&mut conn, ("XADD", "x", "1-1", "f", "v")).await;
     server
 }
 
@@ -79,12 +59,7 @@ async fn copy_of(server: &Server) -> Server {
     let copy = Server::start(&["--replicaof", host, &port]).await;
     let mut conn = copy.connect().await;
     wait_equal(&mut server.connect().await, &mut conn).await;
-    redis::cmd("REPLICAOF")
-        .arg("NO")
-        .arg("ONE")
-        .exec_async(&mut conn)
-        .await
-        .unwrap();
+    exec(&mut conn, ("REPLICAOF", "NO", "ONE")).await;
     copy
 }
 
@@ -94,11 +69,7 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
         let mut conn = server.connect().await;
         let mut told = Vec::new();
         for field in ["role", "master_replid", "master_host", "master_port"] {
-            let text: String = redis::cmd("INFO")
-                .arg("replication")
-                .query_async(&mut conn)
-                .await
-                .unwrap();
+            let text: String = query(&mut conn, ("INFO", "replication")).await;
             told.extend(
                 text.lines()
                     .find(|l| l.starts_with(&format!("{field}:")))
@@ -107,7 +78,7 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
         }
         told
     };
-    let (identity_before, epoch_before) = (identity().await, epoch(cluster).await);
+    let (identity_before, epoch_before) = (identity().await, cluster.epoch().await);
     let standby = Standby::start(cluster, server.port, None).await;
     standby.says("refused: the server is", DEMOTES).await;
     let mut client = Raw::connect(standby.port).await;
@@ -131,7 +102,7 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
     assert_equal(&mut server.connect().await, &mut copy.connect().await).await;
     assert_eq!(identity().await, identity_before, "the server was told something");
     assert_eq!(
-        epoch(cluster).await,
+        cluster.epoch().await,
         epoch_before,
         "an epoch was taken for a server that can't be served"
     );
@@ -165,11 +136,7 @@ async fn a_server_with_data_that_is_not_the_journals_is_refused_and_left_as_it_i
     let empty = Server::start(&["--replicaof", host, port]).await;
     let standby = Standby::start(&cluster, empty.port, None).await;
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
-    wait_equal(
-        &mut empty.connect().await,
-        &mut connect(cluster.port("replica-1")).await,
-    )
-    .await;
+    cluster.wait_equal_to(&empty, "replica-1").await;
     standby.kill().await;
     cluster.down().await;
 }
@@ -194,7 +161,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
     let old = format!("{:0<1$}", "6.2.14", version.len());
     let lies = [(format!("redis_version:{version}"), format!("redis_version:{old}"))];
     let upstream = Interposed::start(Mode::Through(server.port), lies.to_vec()).await;
-    let epoch_before = epoch(&cluster).await;
+    let epoch_before = cluster.epoch().await;
     let standby = Standby::start(&cluster, upstream.port, None).await;
     standby
         .says("refused: the server is redis 6.2.14", ACQUIRES)
@@ -210,7 +177,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
         "{log}"
     );
     assert_eq!(info_field(&mut conn, "replication", "role").await, "slave");
-    assert_eq!(epoch(&cluster).await, epoch_before);
+    assert_eq!(cluster.epoch().await, epoch_before);
     standby.kill().await;
     cluster.down().await;
 
@@ -248,7 +215,7 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     set(&mut proxy, "k", "stale").await;
     let mut master = connect(cluster.port("master-1")).await;
-    redis::cmd("SAVE").exec_async(&mut master).await.unwrap();
+    exec(&mut master, "SAVE").await;
     let old = tempfile::tempdir().unwrap();
     std::fs::copy(cluster.dir.join("master-1/dump.rdb"), old.path().join("dump.rdb")).unwrap();
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "stale");
@@ -260,7 +227,7 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
     // Start the server as a master from its old file, and give it a write that is in no journal.
     let server = Server::start(&["--dir", &old.path().to_string_lossy()]).await;
     let mut conn = server.connect().await;
-    let held: String = redis::cmd("GET").arg("k").query_async(&mut conn).await.unwrap();
+    let held: String = query(&mut conn, ("GET", "k")).await;
     assert_eq!(held, "stale", "the file is older than the journal");
     set(&mut conn, "own", "unacknowledged").await;
     assert_eq!(info_field(&mut conn, "replication", "role").await, "master");
@@ -270,18 +237,10 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
     let mut served = connect(standby.port).await;
     outcome.assert_kept_by(&mut served).await;
-    let own: bool = redis::cmd("EXISTS")
-        .arg("own")
-        .query_async(&mut served)
-        .await
-        .unwrap();
+    let own: bool = query(&mut served, ("EXISTS", "own")).await;
     assert!(!own, "a write that is in no journal is shown");
     set(&mut served, "goes", "on").await;
-    wait_equal(
-        &mut server.connect().await,
-        &mut connect(cluster.port("replica-1")).await,
-    )
-    .await;
+    cluster.wait_equal_to(&server, "replica-1").await;
     standby.kill().await;
     cluster.down().await;
 }
@@ -307,10 +266,7 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     );
     let fed = async |link: &str, size: u64| {
         let mut conn = server.connect().await;
-        let now: u64 = redis::cmd("DBSIZE")
-            .query_async(&mut conn)
-            .await
-            .map_err(|e| e.to_string())?;
+        let now: u64 = try_query(&mut conn, "DBSIZE").await.map_err(|e| e.to_string())?;
         let mut told = Vec::new();
         for field in [
             "role",
@@ -321,11 +277,10 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
             told.push(info_field(&mut conn, "replication", field).await);
         }
         let wanted = ["slave", link, &tail, &replid];
-        if now == size && told == wanted {
-            Ok(())
-        } else {
-            Err(format!("{now} keys, {told:?}, not {wanted:?}"))
-        }
+        ensure(
+            now == size && told == wanted,
+            format!("{now} keys, {told:?}, not {wanted:?}"),
+        )
     };
     eventually("a server that is fed to the tail", SOON, || fed("up", 1)).await;
 
@@ -364,11 +319,7 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     // After a successful sync, the server is served.
     replay.lead_to(Mode::Through(cluster.port("replay-1")));
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
-    wait_equal(
-        &mut server.connect().await,
-        &mut connect(cluster.port("replica-1")).await,
-    )
-    .await;
+    cluster.wait_equal_to(&server, "replica-1").await;
     standby.kill().await;
     cluster.down().await;
 }

@@ -1,6 +1,6 @@
 //! HAProxy in front of two cells, with the configuration that docs/high-availability.md gives.
 
-use redoubt_tests::{DevCluster, Options, Program, eventually, free_port, try_connect};
+use redoubt_tests::{DevCluster, Options, Program, ensure, eventually, free_port, try_connect};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -60,11 +60,7 @@ async fn counts(port: u16) -> i64 {
 
 #[tokio::test]
 async fn haproxy_follows_the_cell_that_serves() {
-    let mut cluster = DevCluster::start(Options {
-        cells: 2,
-        ..Options::default()
-    })
-    .await;
+    let mut cluster = DevCluster::start(Options::default().cells(2)).await;
     let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
     let file = dir.path().join("haproxy.cfg");
     std::fs::write(&file, configuration(&cluster, port)).unwrap();
@@ -76,11 +72,7 @@ async fn haproxy_follows_the_cell_that_serves() {
     for _ in 0..2 {
         eventually("a handover", SOON, || async {
             let (code, out, err) = cluster.redoubt(&["failover", "--endpoints", &endpoints]).await;
-            if code == 0 {
-                Ok(())
-            } else {
-                Err(format!("{out}{err}"))
-            }
+            ensure(code == 0, format!("{out}{err}"))
         })
         .await;
         assert!(counts(port).await > first);

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use redoubt_client::{AppendError, AppendStart, Grant, Position, WriterError};
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    DevCluster, Options, Raw, Tokens, assert_catches, connect, eventually, served, wait_equal,
+    DevCluster, Options, Raw, Tokens, assert_catches, connect, eventually, query, served, wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
 use rustix::process::Signal;
@@ -83,11 +83,7 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     cluster.restarted("proxy-1", killed).await;
     tokens.progress(20, Duration::from_secs(90)).await;
     let mut master = connect(cluster.port("master-1")).await;
-    let held: usize = redis::cmd("STRLEN")
-        .arg("big")
-        .query_async(&mut master)
-        .await
-        .unwrap();
+    let held: usize = query(&mut master, ("STRLEN", "big")).await;
     assert_eq!(held, BYTES);
     assert_eq!(cluster.full_syncs(), full_syncs, "a live master was fed anew");
     assert_all_kept(&cluster, tokens).await;
@@ -133,11 +129,7 @@ async fn h03_a_huge_transaction_whose_writer_dies_midway_is_there_as_a_whole_or_
     cluster.restarted("master-1", master).await;
     tokens.progress(20, Duration::from_secs(90)).await;
     let mut master = connect(cluster.port("master-1")).await;
-    let held: usize = redis::cmd("LLEN")
-        .arg("huge")
-        .query_async(&mut master)
-        .await
-        .unwrap();
+    let held: usize = query(&mut master, ("LLEN", "huge")).await;
     assert_eq!(held, 0, "a part of a transaction is there");
     let position = position(&cluster).await;
     assert!(
@@ -238,11 +230,7 @@ async fn h01_of_writers_that_race_for_the_epoch_one_gets_it_and_the_others_are_f
     let fresh = cluster.rebuilt().await;
     let mut fresh = fresh.connect().await;
     outcome.assert_kept_by(&mut fresh).await;
-    let stolen: bool = redis::cmd("EXISTS")
-        .arg("stolen")
-        .query_async(&mut fresh)
-        .await
-        .unwrap();
+    let stolen: bool = query(&mut fresh, ("EXISTS", "stolen")).await;
     assert!(!stolen);
     cluster.down().await;
 }

@@ -2,9 +2,8 @@
 
 use redoubt_tests::{
     DevCluster, Options, Raw, Tokens, assert_catches, config_set, connect, contains, eventually, info_field,
-    served, try_connect,
+    query, served, try_connect,
 };
-use redoubt_types::Epoch;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
@@ -22,11 +21,7 @@ async fn quickly_busy() -> DevCluster {
 
 /// Starts such a cluster, with a dedicated connection for each client.
 async fn quickly_busy_with_their_own() -> DevCluster {
-    quickly_busy_with(Options {
-        args: vec![("proxy", "--shared-upstream=false".to_owned())],
-        ..Options::default()
-    })
-    .await
+    quickly_busy_with(Options::default().arg("proxy", "--shared-upstream=false")).await
 }
 
 async fn quickly_busy_with(options: Options) -> DevCluster {
@@ -36,21 +31,14 @@ async fn quickly_busy_with(options: Options) -> DevCluster {
     cluster
 }
 
-async fn epoch(cluster: &DevCluster) -> Option<Epoch> {
-    let described = cluster.journal().describe(SOON).await;
-    described.expect("a quorum").writer.epoch
-}
-
 /// Waits until the server reports that it is busy. `master` must already be connected, because a connection's handshake fails on a busy
 /// server.
 async fn is_busy(master: redis::aio::MultiplexedConnection) {
-    eventually("a busy server", SOON, || {
+    eventually("a busy server", SOON, || async {
         let mut master = master.clone();
-        async move {
-            match redis::cmd("PING").query_async::<String>(&mut master).await {
-                Err(e) if e.code() == Some("BUSY") => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+        match redis::cmd("PING").query_async::<String>(&mut master).await {
+            Err(e) if e.code() == Some("BUSY") => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     })
     .await;
@@ -73,7 +61,7 @@ async fn start_script(cluster: &DevCluster, key: &[u8]) -> (Raw, Instant) {
 #[tokio::test]
 async fn h11_a_busy_script_delays_nobodys_refusal_and_ends_no_session() {
     for mut cluster in [quickly_busy().await, quickly_busy_with_their_own().await] {
-        let before = epoch(&cluster).await;
+        let before = cluster.epoch().await;
         let port = cluster.port("proxy-1");
         let mut reader = Raw::connect(port).await;
         reader.send(&[b"PING"]).await;
@@ -93,7 +81,7 @@ async fn h11_a_busy_script_delays_nobodys_refusal_and_ends_no_session() {
             client.send(&[b"GET", b"busy:1"]).await;
             client.expect("$4\r\ntold\r\n", SOON).await;
         }
-        assert_eq!(epoch(&cluster).await, before, "the session ended");
+        assert_eq!(cluster.epoch().await, before, "the session ended");
         cluster.down().await;
     }
 }
@@ -147,7 +135,7 @@ fn catches_busy_taken_for_a_fence() {
 #[tokio::test]
 async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let (port, before) = (cluster.port("proxy-1"), epoch(&cluster).await);
+    let (port, before) = (cluster.port("proxy-1"), cluster.epoch().await);
     let mut client = Raw::connect(port).await;
     let refused: [&[&[u8]]; 8] = [
         &[b"CLIENT", b"PAUSE", b"100000", b"ALL", b"x"],
@@ -204,9 +192,9 @@ async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
         .closes_without_a_byte(SOON, "a connection that killed itself")
         .await;
     let mut other = try_connect(port).await.unwrap();
-    let read: String = redis::cmd("GET").arg("k").query_async(&mut other).await.unwrap();
+    let read: String = query(&mut other, ("GET", "k")).await;
     assert_eq!(read, "v");
-    assert_eq!(epoch(&cluster).await, before, "the session ended");
+    assert_eq!(cluster.epoch().await, before, "the session ended");
     cluster.down().await;
 }
 
@@ -223,7 +211,7 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "h11");
     tokens.progress(100, SOON).await;
-    let (before, full_syncs) = (epoch(&cluster).await, cluster.full_syncs());
+    let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
     let mut master = connect(cluster.port("master-1")).await;
     for _ in 0..5 {
         let mut kill = redis::cmd("CLIENT");
@@ -238,7 +226,7 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
     let cuts = cluster.log("proxy-1").matches("capture goes on").count();
     assert!(cuts >= 5, "{cuts}");
     assert_eq!(tokens.broken(), 0, "a client's connection was closed");
-    assert_eq!(epoch(&cluster).await, before, "the session ended");
+    assert_eq!(cluster.epoch().await, before, "the session ended");
     assert_eq!(cluster.full_syncs(), full_syncs);
     assert_eq!(info_field(&mut master, "stats", "sync_full").await, "0");
     let outcome = tokens.stop().await;
@@ -269,7 +257,7 @@ async fn run_away(cluster: &DevCluster) -> Raw {
 #[tokio::test]
 async fn h11_whoever_comes_can_end_a_script_that_does_not_end() {
     let mut cluster = quickly_busy().await;
-    let before = epoch(&cluster).await;
+    let before = cluster.epoch().await;
     for hello in [false, true] {
         let mut script = run_away(&cluster).await;
         let mut killer = Raw::connect(cluster.port("proxy-1")).await;
@@ -283,7 +271,7 @@ async fn h11_whoever_comes_can_end_a_script_that_does_not_end() {
         killer.send(&[b"SET", b"k", b"v"]).await;
         killer.expect("+OK\r\n", SOON).await;
     }
-    assert_eq!(epoch(&cluster).await, before, "the session ended");
+    assert_eq!(cluster.epoch().await, before, "the session ended");
     cluster.down().await;
 }
 

@@ -2,19 +2,13 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, Tokens, assert_catches, config_set, connect, eventually, info_field,
-    wait_equal,
+    DevCluster, Marker, Options, Raw, Tokens, assert_catches, config_set, connect, ensure, eventually, exec,
+    info_field, query, try_exec, wait_equal,
 };
-use redoubt_types::Epoch;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
-
-async fn epoch(cluster: &DevCluster) -> Option<Epoch> {
-    let described = cluster.journal().describe(SOON).await;
-    described.expect("a quorum").writer.epoch
-}
 
 /// Suspends the proxy and kills the capture link, so that the proxy can't reconnect yet.
 async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
@@ -43,11 +37,7 @@ async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
 async fn flood(master: &mut MultiplexedConnection, megabytes: usize) {
     let value = vec![b'x'; 64 << 10];
     for n in 0..megabytes * 16 {
-        let told = redis::cmd("SET")
-            .arg(format!("direct:{n}"))
-            .arg(&value)
-            .exec_async(master)
-            .await;
+        let told = try_exec(master, ("SET", format!("direct:{n}"), &value)).await;
         told.expect("SET");
     }
 }
@@ -55,27 +45,19 @@ async fn flood(master: &mut MultiplexedConnection, megabytes: usize) {
 #[tokio::test]
 async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fed_again() {
     let fence = Marker::new("pause_before_fence");
-    let options = Options {
-        bugs: fence.planted(),
-        ..Options::default()
-    };
+    let options = Options::default().bugs(fence.planted());
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
     let tokens = Tokens::start(port, 2, "overrun");
     tokens.progress(50, SOON).await;
-    let (before, full_syncs) = (epoch(&cluster).await, cluster.full_syncs());
+    let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
     let mut master = connect(cluster.port("master-1")).await;
     // Read a value that will be lost. The read's barrier is delayed.
     let mut reader = Raw::connect(port).await;
     reader.send(&[b"PING"]).await;
     reader.expect("+PONG\r\n", SOON).await;
     fence.hold();
-    redis::cmd("SET")
-        .arg("direct:0")
-        .arg("dirty")
-        .exec_async(&mut master)
-        .await
-        .unwrap();
+    exec(&mut master, ("SET", "direct:0", "dirty")).await;
     reader.send(&[b"GET", b"direct:0"]).await;
     reader
         .stays_silent(Duration::from_millis(300), "a reply without a fence")
@@ -84,12 +66,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
     cut_capture(&cluster, &mut master).await;
     config_set(&mut master, "repl-backlog-size", "16384").await;
     flood(&mut master, 4).await;
-    redis::cmd("SET")
-        .arg("after")
-        .arg("flood")
-        .exec_async(&mut master)
-        .await
-        .unwrap();
+    exec(&mut master, ("SET", "after", "flood")).await;
     let began = Instant::now();
     fence.let_go();
     cluster.signal("proxy-1", Signal::CONT);
@@ -97,7 +74,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
 
     tokens.progress(50, Duration::from_secs(60)).await;
     println!("served again {:?} after capture was lost", began.elapsed());
-    assert!(epoch(&cluster).await > before);
+    assert!(cluster.epoch().await > before);
     assert_eq!(
         cluster.full_syncs(),
         full_syncs + 1,
@@ -106,12 +83,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
     let mut replica = connect(cluster.port("replica-1")).await;
     let outcome = tokens.stop().await;
     let mut master = connect(cluster.port("master-1")).await;
-    let lost: u64 = redis::cmd("EXISTS")
-        .arg("after")
-        .arg("direct:9")
-        .query_async(&mut master)
-        .await
-        .unwrap();
+    let lost: u64 = query(&mut master, ("EXISTS", "after", "direct:9")).await;
     assert_eq!(lost, 0, "what no journal has is still there");
     // The proxy enlarged the backlog before it served again.
     let backlog = info_field(&mut master, "replication", "repl_backlog_size").await;
@@ -142,12 +114,7 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
     tokens.progress(50, SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     // All keys expire at the same moment, and none is removed before the test allows it.
-    redis::cmd("DEBUG")
-        .arg("SET-ACTIVE-EXPIRE")
-        .arg(0)
-        .exec_async(&mut master)
-        .await
-        .unwrap();
+    exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;
     let mut proxy = connect(cluster.port("proxy-1")).await;
     let script =
         "for n = 1, 10000 do redis.call('SET', 'due:' .. ARGV[1] .. ':' .. n, 'x', 'PXAT', ARGV[2]) end";
@@ -158,16 +125,16 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
         eval.arg(script).arg(0).arg(n).arg(due_ms);
         eval.exec_async(&mut proxy).await.unwrap();
     }
-    let held: usize = redis::cmd("DBSIZE").query_async(&mut master).await.unwrap();
+    let held: usize = query(&mut master, "DBSIZE").await;
     assert!(held >= KEYS, "this machine is too slow for this test: {held}");
     let mut replica = connect(cluster.port("replica-1")).await;
     eventually("all of them on the replica", SOON, || async {
         let mut replica = replica.clone();
-        let held: usize = redis::cmd("DBSIZE").query_async(&mut replica).await.unwrap();
+        let held: usize = query(&mut replica, "DBSIZE").await;
         if held >= KEYS { Ok(()) } else { Err(held) }
     })
     .await;
-    let (before, full_syncs) = (epoch(&cluster).await, cluster.full_syncs());
+    let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
     let offset: u64 = info_field(&mut master, "replication", "master_repl_offset")
         .await
         .parse()
@@ -179,20 +146,11 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
         .unwrap_or_default();
     tokio::time::sleep(left).await;
     config_set(&mut master, "hz", "500").await;
-    redis::cmd("DEBUG")
-        .arg("SET-ACTIVE-EXPIRE")
-        .arg(1)
-        .exec_async(&mut master)
-        .await
-        .unwrap();
+    exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 1)).await;
     eventually("the burst is over", Duration::from_secs(60), || async {
         let mut master = master.clone();
-        let held: usize = redis::cmd("DBSIZE").query_async(&mut master).await.unwrap();
-        if held < 100 {
-            Ok(())
-        } else {
-            Err(format!("{held} keys"))
-        }
+        let held: usize = query(&mut master, "DBSIZE").await;
+        ensure(held < 100, format!("{held} keys"))
     })
     .await;
     let now: u64 = info_field(&mut master, "replication", "master_repl_offset")
@@ -204,7 +162,7 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
     cluster.signal("proxy-1", Signal::CONT);
 
     tokens.progress(50, Duration::from_secs(60)).await;
-    assert_eq!(epoch(&cluster).await, before, "the session ended");
+    assert_eq!(cluster.epoch().await, before, "the session ended");
     assert_eq!(cluster.full_syncs(), full_syncs, "something was synced anew");
     assert_eq!(info_field(&mut master, "stats", "sync_full").await, "0");
     let outcome = tokens.stop().await;

@@ -1,7 +1,9 @@
 //! Tests H4 with real processes: disks that fill up, and disks that become slow.
 
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{DevCluster, Options, Tokens, eventually, flip, place_of};
+use redoubt_tests::{
+    DevCluster, Options, Tokens, ensure, eventually, exec, flip, place_of, try_exec, wait_for_log,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -41,11 +43,7 @@ fn ids(cluster: &DevCluster, names: &[&str]) -> String {
 /// Writes a large value.
 async fn write_big(proxy: &mut MultiplexedConnection, n: u32) -> redis::RedisResult<()> {
     let key = format!("big:{n}");
-    redis::cmd("SET")
-        .arg(key)
-        .arg(vec![b'x'; 60_000])
-        .exec_async(proxy)
-        .await
+    try_exec(proxy, ("SET", key, vec![b'x'; 60_000])).await
 }
 
 /// Writes until the node's log contains `told`.
@@ -109,11 +107,7 @@ async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
         }
     });
     for name in names {
-        eventually(name, SOON, || async {
-            let log = cluster.log(name);
-            log.contains("the disk is full").then_some(()).ok_or(log)
-        })
-        .await;
+        wait_for_log("the disk is full", SOON, || cluster.log(name)).await;
     }
     // Wait longer than the lease lasts. No write is acknowledged, but the lease is still renewed and the log is still readable.
     tokio::time::sleep(Duration::from_secs(12)).await;
@@ -173,9 +167,7 @@ async fn says_again(
 ) {
     eventually(told, Duration::from_secs(30), || async {
         meanwhile().await?;
-        (said(cluster, node, told) > before)
-            .then_some(())
-            .ok_or_else(|| cluster.log(node))
+        ensure(said(cluster, node, told) > before, cluster.log(node))
     })
     .await;
 }
@@ -185,12 +177,7 @@ async fn h04_h07_a_disk_rots_one_fills_up_and_a_node_is_killed_in_turn_under_loa
     let (mut cluster, switch, _keep) = with("full_disk", &["--scrub-every=1"]).await;
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
     let word = b"[stands nowhere else]".repeat(100);
-    redis::cmd("SET")
-        .arg("word")
-        .arg(&word)
-        .exec_async(&mut proxy)
-        .await
-        .unwrap();
+    exec(&mut proxy, ("SET", "word", &word)).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "turn");
     tokens.progress(200, SOON).await;
     for turn in 0..3 {

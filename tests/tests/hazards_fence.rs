@@ -3,8 +3,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Forward, Marker, Options, Program, Raw, Server, assert_catches, connect, eventually,
-    info_field, try_connect, wait_equal,
+    DevCluster, Forward, Marker, Options, Program, Raw, Server, assert_catches, connect, ensure, eventually,
+    exec, info_field, try_connect, try_exec, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -39,15 +39,12 @@ async fn set(server: &mut MultiplexedConnection, key: &str, bytes: usize) {
 }
 
 async fn until_there(server: &MultiplexedConnection, key: &str) {
-    eventually(key, SOON, || {
+    eventually(key, SOON, || async {
         let mut server = server.clone();
-        async move {
-            let there: redis::RedisResult<bool> =
-                redis::cmd("EXISTS").arg(key).query_async(&mut server).await;
-            match there {
-                Ok(true) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+        let there: redis::RedisResult<bool> = redis::cmd("EXISTS").arg(key).query_async(&mut server).await;
+        match there {
+            Ok(true) => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     })
     .await;
@@ -63,11 +60,7 @@ async fn serves_again(cluster: &DevCluster, key: &str, value: &str) {
     let port = cluster.port("proxy-1");
     eventually("service", AGAIN, || async {
         let mut conn = try_connect(port).await?;
-        redis::cmd("SET")
-            .arg("again")
-            .arg("1")
-            .exec_async(&mut conn)
-            .await?;
+        try_exec(&mut conn, ("SET", "again", "1")).await?;
         let read: Option<String> = redis::cmd("GET").arg(key).query_async(&mut conn).await?;
         assert_eq!(read.as_deref(), Some(value), "{key}");
         redis::RedisResult::Ok(())
@@ -78,11 +71,7 @@ async fn serves_again(cluster: &DevCluster, key: &str, value: &str) {
 }
 
 async fn replicaof(server: &mut MultiplexedConnection, host: &str, port: &str) {
-    let told = redis::cmd("REPLICAOF")
-        .arg(host)
-        .arg(port)
-        .exec_async(server)
-        .await;
+    let told = try_exec(server, ("REPLICAOF", host, port)).await;
     told.expect("REPLICAOF");
 }
 
@@ -245,12 +234,7 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
 
     let other = Server::start(&[]).await;
     let mut wrong = other.connect().await;
-    redis::cmd("SET")
-        .arg("k")
-        .arg("wrong")
-        .exec_async(&mut wrong)
-        .await
-        .unwrap();
+    exec(&mut wrong, ("SET", "k", "wrong")).await;
     forward.lead_to(other.port);
     let mut comes = Raw::connect(port).await;
     comes.send(&[b"GET", b"k"]).await;
@@ -302,18 +286,15 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         .await;
     // Send FAILOVER directly, since the proxy refuses it. The master picks capture as its up-to-date replica. It then acts as a replica of
     // capture, keeps its replid, and retries an address that never answers.
-    redis::cmd("FAILOVER").exec_async(&mut master).await.unwrap();
-    eventually("the shape of a replica", SOON, || {
+    exec(&mut master, "FAILOVER").await;
+    eventually("the shape of a replica", SOON, || async {
         let mut master = master.clone();
-        async move {
-            let role = info_field(&mut master, "replication", "role").await;
-            let state = info_field(&mut master, "replication", "master_failover_state").await;
-            if role == "slave" && state == "failover-in-progress" {
-                Ok(())
-            } else {
-                Err(format!("{role}, {state}"))
-            }
-        }
+        let role = info_field(&mut master, "replication", "role").await;
+        let state = info_field(&mut master, "replication", "master_failover_state").await;
+        ensure(
+            role == "slave" && state == "failover-in-progress",
+            format!("{role}, {state}"),
+        )
     })
     .await;
     fence.let_go();

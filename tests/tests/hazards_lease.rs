@@ -24,11 +24,9 @@ async fn h14_a_proxy_whose_clock_stood_still_in_a_pause_releases_no_read() {
 
 /// Suspends a proxy until another cell has written. If `clock` is given, the proxy's clock stops too.
 async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
-    let options = Options {
-        bugs: clock.as_ref().map_or("", Marker::planted),
-        args: vec![("proxy", format!("--reads={reads}"))],
-        ..Options::default()
-    };
+    let options = Options::default()
+        .bugs(clock.as_ref().map_or("", Marker::planted))
+        .arg("proxy", format!("--reads={reads}"));
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
     // Keep the server's offset constant while the proxy is suspended. The read then depends on nothing uncommitted, and only the lease

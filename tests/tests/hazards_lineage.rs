@@ -1,7 +1,8 @@
 //! Tests H15 with real processes: replicas follow changes of replid, with and without bytes between the changes.
 
 use redoubt_tests::{
-    DevCluster, Options, assert_catches, connect, eventually, info_field, try_connect, wait_equal,
+    DevCluster, Options, assert_catches, connect, ensure, eventually, exec, info_field, try_connect,
+    wait_equal,
 };
 use redoubt_types::{Lineage, Offset};
 use std::time::Duration;
@@ -20,12 +21,7 @@ async fn lineage(cluster: &DevCluster) -> (Lineage, Offset) {
 
 async fn written(cluster: &DevCluster, key: &str) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
-    redis::cmd("SET")
-        .arg(key)
-        .arg("v")
-        .exec_async(&mut proxy)
-        .await
-        .expect("SET");
+    exec(&mut proxy, ("SET", key, "v")).await;
 }
 
 /// Writes `key` and waits until it is on the replica. The replica must then have the newest replid.
@@ -35,11 +31,7 @@ async fn written_and_fed(cluster: &DevCluster, key: &str) {
     eventually(&format!("{key} on the replica"), SOON, || async move {
         let mut replica = try_connect(port).await.map_err(|e| e.to_string())?;
         let there: redis::RedisResult<bool> = redis::cmd("EXISTS").arg(key).query_async(&mut replica).await;
-        if there == Ok(true) {
-            Ok(())
-        } else {
-            Err(format!("{there:?}"))
-        }
+        ensure(there == Ok(true), format!("{there:?}"))
     })
     .await;
     let mut replica = connect(port).await;
@@ -67,11 +59,7 @@ async fn promoted_again(cluster: &DevCluster, replids: usize) {
             .map_err(|e| e.to_string())?;
         assert_eq!(read, "v");
         let (lineage, _) = lineage(cluster).await;
-        if lineage.len() == replids {
-            Ok(())
-        } else {
-            Err(format!("{lineage:?}"))
-        }
+        ensure(lineage.len() == replids, format!("{lineage:?}"))
     })
     .await;
 }

@@ -2,10 +2,9 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, assert_catches, connect, eventually, info_field, try_connect,
-    wait_equal,
+    DevCluster, Marker, Options, Raw, assert_catches, connect, ensure, eventually, info_field, query,
+    try_connect, try_exec, wait_equal, wait_for_log,
 };
-use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
@@ -38,31 +37,14 @@ async fn client_of(cluster: &DevCluster) -> Raw {
     client
 }
 
-/// Suspends two of the three nodes, or resumes them.
-fn quorum_stopped(cluster: &DevCluster, stopped: bool) {
-    for name in ["journal-1", "journal-2"] {
-        cluster.signal(name, if stopped { Signal::STOP } else { Signal::CONT });
-    }
-}
-
 async fn is_there(master: &mut MultiplexedConnection, key: &str) -> bool {
-    redis::cmd("EXISTS")
-        .arg(key)
-        .query_async(master)
-        .await
-        .expect("EXISTS")
+    query(master, ("EXISTS", key)).await
 }
 
 async fn until_there(master: &MultiplexedConnection, key: &str) {
-    eventually(key, SOON, || {
+    eventually(key, SOON, || async {
         let mut master = master.clone();
-        async move {
-            if is_there(&mut master, key).await {
-                Ok(())
-            } else {
-                Err("not there")
-            }
-        }
+        ensure(is_there(&mut master, key).await, "not there")
     })
     .await;
 }
@@ -125,7 +107,7 @@ async fn h12_the_master_never_hears_of_more_than_is_committed() {
     let committed = described.position.tail.get();
     assert_eq!(committed, written(&mut master).await, "an idle master");
 
-    quorum_stopped(&cluster, true);
+    cluster.set_quorum_stopped(true);
     client.send(&[b"SET", b"waits", b"1"]).await;
     until_there(&master, "waits").await;
     let end = Instant::now() + Duration::from_secs(5);
@@ -146,19 +128,13 @@ async fn h12_the_master_never_hears_of_more_than_is_committed() {
         .stays_silent(Duration::from_millis(100), "a write without a quorum")
         .await;
 
-    quorum_stopped(&cluster, false);
+    cluster.set_quorum_stopped(false);
     client.expect("+OK\r\n", SOON).await;
     let end = written(&mut master).await;
-    eventually("the master hears of all of it", SOON, || {
+    eventually("the master hears of all of it", SOON, || async {
         let mut master = master.clone();
-        async move {
-            let (offset, _) = heard(&mut master).await;
-            if offset == end {
-                Ok(())
-            } else {
-                Err(format!("{offset} of {end}"))
-            }
-        }
+        let (offset, _) = heard(&mut master).await;
+        ensure(offset == end, format!("{offset} of {end}"))
     })
     .await;
     cluster.down().await;
@@ -177,20 +153,18 @@ async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_lon
     let mut cluster = start(MAX_LAG, "").await;
     let (mut first, mut second) = (client_of(&cluster).await, client_of(&cluster).await);
     let mut master = connect(cluster.port("master-1")).await;
-    quorum_stopped(&cluster, true);
+    cluster.set_quorum_stopped(true);
     first.send(&[b"SET", b"first", b"1"]).await;
     until_there(&master, "first").await;
     // This takes a little over twice the maximum lag: capture first stops repeating its acknowledgement, and then the master's own limit
     // passes.
-    eventually("the master misses its replica", SOON, || {
+    eventually("the master misses its replica", SOON, || async {
         let mut master = master.clone();
-        async move {
-            let good = info_field(&mut master, "replication", "min_slaves_good_slaves").await;
-            if good == "0" {
-                Ok(())
-            } else {
-                Err(format!("{:?}", heard(&mut master).await))
-            }
+        let good = info_field(&mut master, "replication", "min_slaves_good_slaves").await;
+        if good == "0" {
+            Ok(())
+        } else {
+            Err(format!("{:?}", heard(&mut master).await))
         }
     })
     .await;
@@ -209,17 +183,14 @@ async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_lon
         "written although nothing becomes durable"
     );
 
-    quorum_stopped(&cluster, false);
+    cluster.set_quorum_stopped(false);
     first.expect("+OK\r\n", SOON).await;
     second.begins("-NOREPLICAS", SOON).await;
     // The master counts its replicas once a second.
     let proxy = cluster.port("proxy-1");
     eventually("writes are taken again", SOON, || async {
         let mut conn = try_connect(proxy).await?;
-        redis::cmd("SET")
-            .arg(&["second", "2"])
-            .exec_async(&mut conn)
-            .await
+        try_exec(&mut conn, ("SET", "second", "2")).await
     })
     .await;
     let cuts = cluster.log("proxy-1").matches("the capture link is cut").count();
@@ -247,15 +218,7 @@ async fn h12_nothing_is_forwarded_while_capture_is_down() {
         .exec_async(&mut master)
         .await
         .expect("CLIENT KILL");
-    eventually("the cut is noticed", SOON, || async {
-        let log = cluster.log("proxy-1");
-        if log.contains("the capture link is cut") {
-            Ok(())
-        } else {
-            Err(log)
-        }
-    })
-    .await;
+    wait_for_log("the capture link is cut", SOON, || cluster.log("proxy-1")).await;
     // If the proxy forwarded the write now, the master would refuse it for lack of replicas, or execute it without capture.
     writer.send(&[b"SET", b"held-back", b"1"]).await;
     reader.send(&[b"GET", b"k"]).await;

@@ -11,11 +11,7 @@ const SOON: Duration = Duration::from_secs(20);
 const SEVERAL_ATTEMPTS: Duration = Duration::from_secs(7);
 
 async fn start() -> DevCluster {
-    let options = Options {
-        replicas: 2,
-        restart: "never",
-        ..Options::default()
-    };
+    let options = Options::default().replicas(2).restart("never");
     DevCluster::start(options).await
 }
 

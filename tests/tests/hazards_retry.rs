@@ -1,8 +1,8 @@
 //! Tests H2 with real processes: an append without a response is stored once, or is neither stored nor acknowledged.
 
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, assert_catches, connect, contains, eventually, info_field, served,
-    take_over_and_write, try_connect, wait_equal,
+    DevCluster, Marker, Options, Raw, assert_catches, connect, contains, ensure, eventually, info_field,
+    served, tail_of, take_over_and_write, try_connect, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -41,11 +41,10 @@ async fn list_of(port: u16) -> Vec<String> {
 async fn until_pushed(port: u16, pushed: &str) {
     eventually(pushed, SOON, || async {
         let list = list_of(port).await;
-        if list.last().is_some_and(|last| last == pushed) {
-            Ok(())
-        } else {
-            Err(format!("{list:?}"))
-        }
+        ensure(
+            list.last().is_some_and(|last| last == pushed),
+            format!("{list:?}"),
+        )
     })
     .await;
 }
@@ -83,13 +82,7 @@ async fn h02_an_append_whose_answers_are_lost_is_there_once_and_acknowledged_onc
     client
         .stays_silent(Duration::from_secs(2), "a write whose append was not answered")
         .await;
-    let tail = cluster
-        .journal()
-        .describe(SOON)
-        .await
-        .expect("a quorum")
-        .position
-        .tail;
+    let tail = tail_of(&cluster.journal(), SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let written = info_field(&mut master, "replication", "master_repl_offset").await;
     assert!(

@@ -2,7 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, flip, served, wait_equal,
+    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, flip, served, try_exec,
+    wait_equal,
 };
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -20,11 +21,7 @@ fn value(n: usize) -> Vec<u8> {
 
 async fn write_values(proxy: &mut MultiplexedConnection) {
     for n in 0..VALUES {
-        let told = redis::cmd("SET")
-            .arg(format!("v:{n}"))
-            .arg(value(n))
-            .exec_async(proxy)
-            .await;
+        let told = try_exec(proxy, ("SET", format!("v:{n}"), value(n))).await;
         told.expect("SET");
     }
 }
@@ -228,10 +225,7 @@ async fn verify_tells_whole_from_damaged_from_unchecked() {
 
 #[tokio::test]
 async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
-    let options = Options {
-        args: vec![("journal", "--scrub-every=1".to_owned())],
-        ..Options::default()
-    };
+    let options = Options::default().arg("journal", "--scrub-every=1");
     let mut cluster = DevCluster::start(options).await;
     write_values(&mut connect(cluster.port("proxy-1")).await).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h07");

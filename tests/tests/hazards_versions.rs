@@ -6,8 +6,8 @@
 use crate::standby::Standby;
 use redoubt_client::Session;
 use redoubt_tests::{
-    DevCluster, Options, Server, assert_catches, bloom, connect, eventually, info_field, redoubt, run, stock,
-    try_connect, wait_equal,
+    DevCluster, Options, Server, assert_catches, bloom, connect, eventually, info_field, query, redoubt, run,
+    stock, try_connect, try_exec, wait_equal,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -45,12 +45,10 @@ async fn fed(cluster: &DevCluster, program: &Path, args: &[&str]) -> Server {
     let (host, port) = replay.split_once(':').unwrap();
     let server = Server::start_program(program, &[&["--replicaof", host, port], args].concat()).await;
     let mut conn = server.connect().await;
-    eventually("a server that is fed", SOON, || {
+    eventually("a server that is fed", SOON, || async {
         let mut conn = conn.clone();
-        async move {
-            let link = info_field(&mut conn, "replication", "master_link_status").await;
-            if link == "up" { Ok(()) } else { Err(link) }
-        }
+        let link = info_field(&mut conn, "replication", "master_link_status").await;
+        if link == "up" { Ok(()) } else { Err(link) }
     })
     .await;
     assert_eq!(info_field(&mut conn, "replication", "role").await, "slave");
@@ -114,15 +112,11 @@ async fn h17_a_newer_server_is_promoted_and_then_an_older_one_is_not() {
     let standby = Standby::start(&cluster, newer.port, None).await;
     let mut served = eventually("service by the newer server", AGAIN, || async {
         let mut conn = try_connect(standby.port).await?;
-        redis::cmd("SET")
-            .arg("newer")
-            .arg("v")
-            .exec_async(&mut conn)
-            .await?;
+        try_exec(&mut conn, ("SET", "newer", "v")).await?;
         redis::RedisResult::Ok(conn)
     })
     .await;
-    let kept: String = redis::cmd("GET").arg("k").query_async(&mut served).await.unwrap();
+    let kept: String = query(&mut served, ("GET", "k")).await;
     assert_eq!(kept, "v");
     let recorded = session(&cluster).await.server;
     assert!(recorded.starts_with("valkey 9.1.2, 32 databases"), "{recorded}");

@@ -9,7 +9,7 @@ mod programs;
 
 use net::{CELLS, Host, NODES, all};
 use programs::{Name, Programs, SERVER, are_well, endpoints};
-use redoubt_tests::{Dice, Did, Operation, Server, eventually, is_linearizable, redoubt};
+use redoubt_tests::{Dice, Did, Operation, Server, eventually, is_linearizable, query, redoubt};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -267,11 +267,7 @@ impl Clients {
 async fn digest(address: &str) -> String {
     let client = redis::Client::open(format!("redis://{address}/")).unwrap();
     let mut conn = client.get_multiplexed_async_connection().await.unwrap();
-    redis::cmd("DEBUG")
-        .arg("DIGEST")
-        .query_async(&mut conn)
-        .await
-        .unwrap()
+    query(&mut conn, ("DEBUG", "DIGEST")).await
 }
 
 /// Waits until both cells' servers equal a server that was rebuilt from the journal alone.

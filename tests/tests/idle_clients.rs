@@ -33,11 +33,7 @@ async fn clients(cluster: &DevCluster) -> [Raw; 4] {
 
 #[tokio::test]
 async fn h30_a_cell_that_is_cut_from_the_nodes_closes_caching_clients_subscribers_and_blocked_clients() {
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let [mut cache, mut subscriber, mut blocked, mut ordinary] = clients(&cluster).await;
     let nodes = cluster.of_kind("journal");
     for node in &nodes {
@@ -62,13 +58,11 @@ async fn h30_a_cell_that_is_cut_from_the_nodes_closes_caching_clients_subscriber
 #[tokio::test]
 async fn h30_a_lapse_closes_only_caching_clients_while_the_nodes_name_this_epoch() {
     let renewals = Marker::new("pause_before_renewal");
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        bugs: renewals.planted(),
-        args: vec![("proxy", "--lease-ms=3000".to_owned())],
-        ..Options::default()
-    })
-    .await;
+    let options = Options::default()
+        .replicas(0)
+        .bugs(renewals.planted())
+        .arg("proxy", "--lease-ms=3000");
+    let cluster = DevCluster::start(options).await;
     let [mut cache, mut subscriber, mut blocked, _] = clients(&cluster).await;
     renewals.hold();
     cache.closes_without_a_byte(SOON, "a caching client").await;

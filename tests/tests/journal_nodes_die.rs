@@ -1,6 +1,8 @@
 //! Journal nodes die under load. No acknowledged write is lost, and a client is not disconnected unless it waits past the release deadline.
 
-use redoubt_tests::{DevCluster, Options, Raw, Tokens, Watched, assert_catches, config_set, eventually};
+use redoubt_tests::{
+    DevCluster, Options, Raw, Tokens, Watched, assert_catches, config_set, ensure, eventually,
+};
 use redoubt_types::limits::{BACKLOG_BYTES, UNCOMMITTED_BYTES_MAX};
 use std::time::{Duration, Instant};
 
@@ -11,10 +13,7 @@ const SOON: Duration = Duration::from_secs(20);
 const DEADLINE: Duration = Duration::from_secs(15);
 
 fn never_restarts() -> Options {
-    Options {
-        restart: "never",
-        ..Options::default()
-    }
+    Options::default().restart("never")
 }
 
 #[tokio::test]
@@ -242,11 +241,7 @@ async fn a_rolling_restart_costs_no_full_sync() {
                 .describe_node(&address, true)
                 .await
                 .map_err(|e| e.to_string())?;
-            if node.confirmed {
-                Ok(())
-            } else {
-                Err("not confirmed".to_owned())
-            }
+            ensure(node.confirmed, "not confirmed".to_owned())
         })
         .await;
     }
@@ -290,11 +285,10 @@ async fn a_follower_that_was_away_under_heavy_load_catches_up_and_counts_again()
             .await
             .map_err(|e| e.to_string())?;
         let there = node.position.tail;
-        if node.confirmed && there >= tail {
-            Ok(())
-        } else {
-            Err(format!("{there}, confirmed: {}", node.confirmed))
-        }
+        ensure(
+            node.confirmed && there >= tail,
+            format!("{there}, confirmed: {}", node.confirmed),
+        )
     })
     .await;
     println!("{tail} bytes: caught up {:?} after the load ended", at.elapsed());

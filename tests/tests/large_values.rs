@@ -1,6 +1,6 @@
 //! H4 with real processes: a journal whose editlogs all begin inside a transaction stays within its disk quota.
 
-use redoubt_tests::{Cell, NodeSet, eventually, try_connect};
+use redoubt_tests::{Cell, NodeSet, ensure, eventually, try_connect};
 use redoubt_types::Quota;
 use std::time::Duration;
 
@@ -29,9 +29,7 @@ async fn is_stuck(nodes: &NodeSet) {
         let copy = listed.copy.ok_or("the copy is closed")?;
         let now = journal.describe(SOON).await.map_err(|error| error.to_string())?;
         let is_covered = now.base.is_some_and(|base| base.at() == now.position.tail);
-        (is_covered && copy.disk_bytes >= QUOTA)
-            .then_some(())
-            .ok_or(format!("{copy:?}"))
+        ensure(is_covered && copy.disk_bytes >= QUOTA, format!("{copy:?}"))
     })
     .await;
 }

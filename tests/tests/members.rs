@@ -1,20 +1,16 @@
 //! One command replaces a node that lost its disk, while clients are served.
 
-use redoubt_tests::{DevCluster, Options, Tokens, connect, eventually, write_all_types};
+use redoubt_tests::{DevCluster, Options, Tokens, connect, ensure, eventually, write_all_types};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
 fn options() -> Options {
-    Options {
-        args: vec![
-            ("journal", "--retain-seconds=0".to_owned()),
-            ("journal", "--segment-bytes=65536".to_owned()),
-            ("replica", "--repl-diskless-sync-delay".to_owned()),
-            ("replica", "0".to_owned()),
-        ],
-        ..Options::default()
-    }
+    Options::default()
+        .arg("journal", "--retain-seconds=0")
+        .arg("journal", "--segment-bytes=65536")
+        .arg("replica", "--repl-diskless-sync-delay")
+        .arg("replica", "0")
 }
 
 #[tokio::test]
@@ -29,11 +25,7 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
     assert_eq!(code, 0, "{out}{err}");
     eventually("the others have trimmed", SOON, || async {
         let (_, beginning) = cluster.journal().bases().await.map_err(|e| e.to_string())?;
-        if beginning.get() > 0 {
-            Ok(())
-        } else {
-            Err("not yet".to_owned())
-        }
+        ensure(beginning.get() > 0, "not yet".to_owned())
     })
     .await;
     // Replace a follower, and then the leader.

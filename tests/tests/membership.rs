@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use redoubt_client::{AppendStart, Client, ClientConfig, MemberStanding};
 use redoubt_env::Env;
 use redoubt_resp::stream::encode_command;
-use redoubt_tests::{Program, contains, eventually, flip, free_address, redoubt, served};
+use redoubt_tests::{Program, contains, eventually, flip, free_address, place_in, redoubt, served};
 use redoubt_types::{HolderId, JournalName, WallTime};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -471,7 +471,7 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
     nodes.are(&["m1", "m2", "m3"]).await;
     // Corrupt an early value on one of the new members.
     let address = nodes.kill("m1").await;
-    let (path, at) = place_of(&nodes.data("m1"), text(3).as_bytes());
+    let (path, at) = place_in(&nodes.data("m1"), text(3).as_bytes());
     flip(&path, at + 4);
     nodes.start("m1", &address, &SCRUBS);
     nodes
@@ -486,30 +486,12 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
         nodes.kill(name).await;
     }
     let address = nodes.kill("m1").await;
-    let (path, at) = place_of(&nodes.data("m1"), text(9).as_bytes());
+    let (path, at) = place_in(&nodes.data("m1"), text(9).as_bytes());
     flip(&path, at + 4);
     nodes.start("m1", &address, &SCRUBS);
     nodes
         .until_it_says("m1", &["can't be repaired yet", "m2 (", "m3 ("])
         .await;
-}
-
-/// Finds `text` in a node's editlogs. Returns the file and the position.
-fn place_of(data: &std::path::Path, text: &[u8]) -> (PathBuf, u64) {
-    for entry in std::fs::read_dir(data).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_file() {
-            let bytes = std::fs::read(&path).unwrap();
-            if let Some(at) = bytes.windows(text.len()).position(|w| w == text) {
-                return (path, at as u64);
-            }
-        }
-    }
-    panic!(
-        "{:?} is nowhere in {}",
-        String::from_utf8_lossy(text),
-        data.display()
-    );
 }
 
 #[tokio::test]

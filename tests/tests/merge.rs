@@ -1,6 +1,6 @@
 //! Merging editlogs affects no client, even while nodes are written to, read from and killed.
 
-use redoubt_tests::{DevCluster, Options, Tokens, eventually, served};
+use redoubt_tests::{DevCluster, Options, Tokens, eventually, query, served};
 use std::time::Duration;
 
 const NODES: [&str; 3] = ["journal-1", "journal-2", "journal-3"];
@@ -26,25 +26,23 @@ fn merged_segments(cluster: &DevCluster, node: &str) -> u64 {
 async fn merges(cluster: &DevCluster, more: u64) {
     let before = NODES.map(|node| merged_segments(cluster, node));
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
-    eventually("merged files", SOON, || {
+    eventually("merged files", SOON, || async {
         let mut proxy = proxy.clone();
-        async move {
-            for n in 0..20 {
-                let set = redis::cmd("SET")
-                    .arg(format!("big:{n}"))
-                    .arg(vec![b'x'; 30_000])
-                    .to_owned();
-                set.exec_async(&mut proxy).await.map_err(|e| e.to_string())?;
-            }
-            let now = NODES.map(|node| merged_segments(cluster, node));
-            match before.iter().zip(now).all(|(before, now)| now >= before + more) {
-                true => Ok(()),
-                false => Err(format!("{before:?} and now {now:?}")),
-            }
+        for n in 0..20 {
+            let set = redis::cmd("SET")
+                .arg(format!("big:{n}"))
+                .arg(vec![b'x'; 30_000])
+                .to_owned();
+            set.exec_async(&mut proxy).await.map_err(|e| e.to_string())?;
+        }
+        let now = NODES.map(|node| merged_segments(cluster, node));
+        match before.iter().zip(now).all(|(before, now)| now >= before + more) {
+            true => Ok(()),
+            false => Err(format!("{before:?} and now {now:?}")),
         }
     })
     .await;
-    let _: String = redis::cmd("PING").query_async(&mut proxy).await.unwrap();
+    let _: String = query(&mut proxy, "PING").await;
 }
 
 #[tokio::test]

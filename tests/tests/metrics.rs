@@ -1,6 +1,6 @@
 //! The metrics reflect writes, compactions and kills.
 
-use redoubt_tests::{DevCluster, Options, Scrape, connect, eventually};
+use redoubt_tests::{DevCluster, Options, Scrape, connect, ensure, eventually, query};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -28,12 +28,7 @@ async fn write(cluster: &DevCluster, keys: u32) {
     let mut conn = connect(cluster.port("proxy-1")).await;
     for i in 0..keys {
         let value = "v".repeat(1000);
-        let () = redis::cmd("SET")
-            .arg(format!("k{i}"))
-            .arg(value)
-            .query_async(&mut conn)
-            .await
-            .unwrap();
+        let () = query(&mut conn, ("SET", format!("k{i}"), value)).await;
     }
 }
 
@@ -142,11 +137,7 @@ async fn metrics_follow_writes_folds_and_kills() {
             let seen = Scrape::of(node.metrics.as_ref().unwrap()).await?;
             leaders += seen.value("redoubt_journal_is_leader");
         }
-        if leaders == 1.0 {
-            Ok(())
-        } else {
-            Err(format!("{leaders} nodes lead"))
-        }
+        ensure(leaders == 1.0, format!("{leaders} nodes lead"))
     })
     .await;
 }

@@ -1,7 +1,7 @@
 //! Tests two other transports: a Unix socket to the server, and the PROXY protocol from a load balancer.
 
 use crate::standby::{Standby, unserved};
-use redoubt_tests::{Options, Raw, Server, eventually, wait_equal};
+use redoubt_tests::{Options, Raw, Server, ensure, eventually, exec, query, try_exec, wait_equal};
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,17 +26,9 @@ async fn a_server_behind_a_socket_in_the_file_system_is_served() {
     let proxy = Standby::start_before(&cluster, &format!("unix:{socket}"), None, &[]).await;
     let mut client = redoubt_tests::connect(proxy.port).await;
     for n in 0..100 {
-        redis::cmd("SET")
-            .arg(&[format!("k{n}"), "v".to_owned()])
-            .exec_async(&mut client)
-            .await
-            .expect("it is acknowledged");
+        exec(&mut client, ("SET", format!("k{n}"), "v".to_owned())).await;
     }
-    let own: String = redis::cmd("CLIENT")
-        .arg("INFO")
-        .query_async(&mut client)
-        .await
-        .expect("CLIENT INFO");
+    let own: String = query(&mut client, ("CLIENT", "INFO")).await;
     let addr = format!("{socket}:0");
     assert!(own.contains(&format!("addr={addr} ")), "{own}");
     // All connections on the socket have this address, including the proxy's own.
@@ -45,24 +37,14 @@ async fn a_server_behind_a_socket_in_the_file_system_is_served() {
         &["KILL", &addr],
         &["KILL", "ADDR", &addr, "SKIPME", "no"],
     ] {
-        let refused = redis::cmd("CLIENT")
-            .arg(kill)
-            .exec_async(&mut client)
+        let refused = try_exec(&mut client, ("CLIENT", kill))
             .await
             .expect_err("it is refused");
         assert!(refused.to_string().contains("refused by Redoubt"), "{refused}");
     }
-    let id: u64 = redis::cmd("CLIENT")
-        .arg("ID")
-        .query_async(&mut client)
-        .await
-        .expect("CLIENT ID");
+    let id: u64 = query(&mut client, ("CLIENT", "ID")).await;
     let mut other = redoubt_tests::connect(proxy.port).await;
-    let killed: usize = redis::cmd("CLIENT")
-        .arg(&["KILL", "ID", &id.to_string()])
-        .query_async(&mut other)
-        .await
-        .expect("by id it may");
+    let killed: usize = query(&mut other, ("CLIENT", "KILL", "ID", &id.to_string())).await;
     assert_eq!(killed, 1);
     let rebuilt = cluster.rebuilt().await;
     wait_equal(&mut server.connect().await, &mut rebuilt.connect().await).await;
@@ -83,11 +65,7 @@ async fn behind_a_load_balancer_each_connection_begins_with_its_header() {
     let ping = b"*1\r\n$4\r\nPING\r\n";
     eventually("it serves", SOON, || async {
         let answer = asked(&[&v2[..], ping].concat()).await;
-        if answer == pong {
-            Ok(())
-        } else {
-            Err(format!("{answer:?}"))
-        }
+        ensure(answer == pong, format!("{answer:?}"))
     })
     .await;
     let v1 = b"PROXY TCP4 10.0.0.7 10.0.0.1 8080 7000\r\n";

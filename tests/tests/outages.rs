@@ -204,11 +204,7 @@ fn percentile(sorted: &[Duration], part: usize) -> Duration {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_cell_takes_over_whatever_dies_and_nothing_is_lost() {
     let rounds = std::env::var("OUTAGE_ROUNDS").map_or(2, |n| n.parse().unwrap());
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2)).await;
     let ports = vec![cluster.port("proxy-1"), cluster.port("proxy-2")];
     let counter = Counter::start(ports);
     let mut outages: BTreeMap<Fault, Vec<Duration>> = BTreeMap::new();

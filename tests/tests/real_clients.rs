@@ -1,7 +1,7 @@
 //! Real client libraries work through the proxy as they do with Redis, and lose nothing when the proxy or the journal's leader is killed.
 //! The programs in `tests/clients/` check their own replies. These tests then check their data in a server rebuilt from the journal alone.
 
-use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, connect, wait_equal};
+use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, connect, exec, wait_equal};
 use std::time::Duration;
 
 /// How long a client program may be silent.
@@ -51,10 +51,7 @@ async fn redis_py_is_served_as_by_redis() {
     for protocol in ["2", "3"] {
         tour(&cluster, "redis_py.py", &[protocol], &PARTS).await;
         let mut master = connect(cluster.port("proxy-1")).await;
-        redis::cmd("FLUSHALL")
-            .exec_async(&mut master)
-            .await
-            .expect("FLUSHALL");
+        exec(&mut master, "FLUSHALL").await;
     }
     cluster.down().await;
 }

@@ -218,13 +218,11 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
         let lost = kept.iter().filter(|v| v.is_none()).count();
         assert_eq!(lost, 0, "of {} acknowledged", acked.len());
     }
-    eventually("the subscription", SOON, || {
+    eventually("the subscription", SOON, || async {
         let mut conn = conn.clone();
-        async move {
-            match conn.publish::<_, _, u64>("again", "here").await {
-                Ok(1) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+        match conn.publish::<_, _, u64>("again", "here").await {
+            Ok(1) => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     })
     .await;

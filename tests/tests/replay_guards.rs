@@ -41,11 +41,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("password").display().to_string();
     std::fs::write(&file, PASSWORD).unwrap();
-    let cluster = unserved(Options {
-        args: vec![("replay", format!("--replica-password-file={file}"))],
-        ..Options::default()
-    })
-    .await;
+    let cluster = unserved(Options::default().arg("replay", format!("--replica-password-file={file}"))).await;
     cluster.dev("stop", "master-1").await;
     let replay = cluster.component("replay-1");
     let settings = format!(
@@ -117,11 +113,7 @@ async fn ping(tls: &ClusterTls, address: &str) -> io::Result<()> {
 
 #[tokio::test]
 async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
-    let cluster = unserved(Options {
-        tls: true,
-        ..Options::default()
-    })
-    .await;
+    let cluster = unserved(Options::default().tls(true)).await;
     let (dir, cell) = (cluster.dir.join("tls"), cluster.certificate("cell"));
     let start = |program: &str, further: &str| {
         let (address, files) = (free_address(), dir.join("cell").display().to_string());
@@ -170,11 +162,7 @@ async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
 
 #[tokio::test]
 async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
     run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     let journal = cluster.journal();
     let replid = journal.describe(SOON).await.unwrap().lineage.last().replid;

@@ -3,7 +3,7 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     Aside, DevCluster, Dice, Options, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_equal, connect, eventually, restore, run, shown, wait_equal, write_all_types,
+    assert_equal, connect, ensure, eventually, restore, run, shown, wait_equal, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -155,11 +155,10 @@ async fn what_was_trimmed_is_said_to_be_gone() {
     assert_eq!(code, 0, "{out}{err}");
     eventually("what is before the base goes", SOON, || async {
         let (bases, beginning) = cluster.journal().bases().await.unwrap();
-        if bases.len() == 1 && beginning.get() > 0 {
-            Ok(())
-        } else {
-            Err(format!("{beginning} {bases:?}"))
-        }
+        ensure(
+            bases.len() == 1 && beginning.get() > 0,
+            format!("{beginning} {bases:?}"),
+        )
     })
     .await;
     let dir = tempfile::tempdir().unwrap();

@@ -2,7 +2,7 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Program, connect, eventually, restore, run, summary, write_all_types,
+    DevCluster, Options, Program, connect, eventually, query, restore, run, summary, write_all_types,
 };
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ async fn tail(cluster: &DevCluster) -> String {
 }
 
 async fn get(conn: &mut MultiplexedConnection, key: &str) -> Option<String> {
-    redis::cmd("GET").arg(key).query_async(conn).await.unwrap()
+    query(conn, ("GET", key)).await
 }
 
 async fn keys(conn: &mut MultiplexedConnection) -> u64 {
-    redis::cmd("DBSIZE").query_async(conn).await.unwrap()
+    query(conn, "DBSIZE").await
 }
 
 /// Returns the arguments that restore `offset` through the proxy.
@@ -109,12 +109,10 @@ async fn a_restore_that_was_killed_is_gone_on_with() {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let log = cluster.dir.join("restore.log");
     let first = Program::start("redoubt", &args, &log);
-    eventually("a part of it", SOON, || {
+    eventually("a part of it", SOON, || async {
         let mut client = client.clone();
-        async move {
-            let keys = keys(&mut client).await;
-            if keys > 1000 { Ok(()) } else { Err(keys) }
-        }
+        let keys = keys(&mut client).await;
+        if keys > 1000 { Ok(()) } else { Err(keys) }
     })
     .await;
     first.kill().await;

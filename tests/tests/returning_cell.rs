@@ -62,12 +62,7 @@ async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fai
 
 #[tokio::test]
 async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
     for line in [
         "XADD jobs 1-1 a 1",
         "XGROUP CREATE jobs g 0",
@@ -104,13 +99,11 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
 /// Takes about 10 s, because a barrier waits 5 s before the release deadline begins to count.
 #[tokio::test]
 async fn a_master_that_computes_is_replaced_only_after_the_release_deadline() {
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        replicas: 0,
-        args: vec![("proxy", "--release-deadline-ms=1000".to_owned())],
-        ..Options::default()
-    })
-    .await;
+    let options = Options::default()
+        .cells(2)
+        .replicas(0)
+        .arg("proxy", "--release-deadline-ms=1000");
+    let cluster = DevCluster::start(options).await;
     run(cluster.port("proxy-1"), "CONFIG SET busy-reply-threshold 600000").await;
     let proxy = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
     let mut script = Raw::connect(cluster.port(&proxy)).await;
@@ -128,12 +121,7 @@ async fn a_master_that_computes_is_replaced_only_after_the_release_deadline() {
 
 #[tokio::test]
 async fn a_master_that_hangs_is_replaced_and_returns_as_a_replica() {
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
     run(cluster.port("proxy-1"), "SET acknowledged 1").await;
     let journal = cluster.journal();
     let writer = async || journal.describe(SOON).await.unwrap().writer.holder_name;

@@ -7,7 +7,9 @@ use crate::compare::table::Covered;
 use crate::compare::values::{LIBRARIES, SCRIPTS};
 use crate::compare::{busy, grammar, rules};
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{DevCluster, Options, Server, assert_catches, connect, differences_but_in_time};
+use redoubt_tests::{
+    DevCluster, Options, Server, assert_catches, connect, differences_but_in_time, env_number, query,
+};
 use std::time::{Instant, SystemTime};
 
 /// The number of commands in the normal suite. `make compare` sets its own number.
@@ -15,11 +17,6 @@ const COMMANDS: u64 = 40_000;
 
 /// The number of commands between two comparisons of the servers' data.
 const EQUAL_EVERY: usize = 1000;
-
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|e| panic!("{variable}={text}: {e}")))
-}
 
 /// Prepares the scripts, libraries and payloads that later commands refer to, on both servers.
 fn teach(generator: &mut Generator, both: &mut Both) {
@@ -56,26 +53,14 @@ fn teach(generator: &mut Generator, both: &mut Both) {
 #[tokio::test]
 async fn a_random_program_is_answered_as_by_a_plain_server() {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let seed = number("COMPARE_SEED").unwrap_or(now.as_nanos() as u64);
-    let wanted = number("COMPARE_COMMANDS").unwrap_or(COMMANDS);
+    let seed = env_number("COMPARE_SEED").unwrap_or(now.as_nanos() as u64);
+    let wanted = env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS);
     println!("COMPARE_SEED={seed} COMPARE_COMMANDS={wanted}");
     let plain = Server::start(&[]).await;
-    let mut cluster = DevCluster::start(Options {
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
     let mut asked = plain.connect().await;
-    let docs: redis::Value = redis::cmd("COMMAND")
-        .arg("DOCS")
-        .query_async(&mut asked)
-        .await
-        .unwrap();
-    let info: redis::Value = redis::cmd("COMMAND")
-        .arg("INFO")
-        .query_async(&mut asked)
-        .await
-        .unwrap();
+    let docs: redis::Value = query(&mut asked, ("COMMAND", "DOCS")).await;
+    let info: redis::Value = query(&mut asked, ("COMMAND", "INFO")).await;
     let commands = grammar::read(&docs, &info);
     let all: Vec<String> = commands.iter().map(|c| c.name.clone()).collect();
     let mut generator = Generator::new(seed, commands);
@@ -166,18 +151,12 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
 #[tokio::test]
 async fn while_a_script_runs_every_command_is_answered_as_by_a_plain_server() {
     let plain = Server::start(&[]).await;
-    let info: redis::Value = redis::cmd("COMMAND")
-        .arg("INFO")
-        .query_async(&mut plain.connect().await)
-        .await
-        .unwrap();
+    let info: redis::Value = query(&mut plain.connect().await, ("COMMAND", "INFO")).await;
     for shared in [true, false] {
-        let mut cluster = DevCluster::start(Options {
-            replicas: 0,
-            args: vec![("proxy", format!("--shared-upstream={shared}"))],
-            ..Options::default()
-        })
-        .await;
+        let options = Options::default()
+            .replicas(0)
+            .arg("proxy", format!("--shared-upstream={shared}"));
+        let mut cluster = DevCluster::start(options).await;
         let through = (cluster.port("proxy-1"), cluster.port("master-1"));
         let count = busy::compare(&busy::whole(&info), plain.port, through).await;
         println!("{count} commands compared while a script ran, 0 differences");
@@ -192,11 +171,7 @@ async fn a_key_that_is_over_is_no_difference_and_a_value_is() {
     let (one, other) = (Server::start(&[]).await, Server::start(&[]).await);
     let (mut one, mut other) = (one.connect().await, other.connect().await);
     let set = async |conn: &mut MultiplexedConnection, words: &[&str]| {
-        redis::cmd(words[0])
-            .arg(&words[1..])
-            .query_async::<()>(conn)
-            .await
-            .unwrap();
+        query::<()>(conn, (words[0], &words[1..])).await;
     };
     set(&mut one, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).await;
     set(&mut one, &["SET", "over", "v", "EXAT", "1"]).await;

@@ -5,7 +5,7 @@ use crate::services::{SERVICES, SOON, Service, get, logs, words};
 use crate::standby::unserved;
 use redoubt_tests::{
     Authority, ClientProgram, Options, Program, Server, eventually, free_address, free_port, redoubt_in,
-    try_connect_as,
+    tail_of, try_connect_as, try_query,
 };
 use std::fs;
 use std::path::Path;
@@ -167,10 +167,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     let sink = start("sink", "redoubt-replay", line, &[]);
     eventually("the write at the target", SOON, || async {
         let mut client = try_connect_as(target.port, "", SECRET).await?;
-        redis::cmd("GET")
-            .arg("k")
-            .query_async::<String>(&mut client)
-            .await
+        try_query::<String>(&mut client, ("GET", "k")).await
     })
     .await;
     let wrong = format!("--into redis://:not-hunter2@{}", target.address());
@@ -186,7 +183,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
         status.contains("s3://").then_some(()).ok_or(status)
     })
     .await;
-    let tail = cluster.journal().describe(SOON).await.unwrap().position.tail;
+    let tail = tail_of(&cluster.journal(), SOON).await;
     for (line, shown) in [
         ("status", "s3://***@archive/a"),
         ("status --output json", "s3://***@archive/a"),

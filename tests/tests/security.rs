@@ -7,7 +7,7 @@ use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
 use redoubt_security::{Authority, Caller, ClusterTls, Pem, Role, Subject};
-use redoubt_tests::{DevCluster, Options, certificate, connect, eventually, redoubt_in};
+use redoubt_tests::{DevCluster, Options, certificate, connect, eventually, exec, query, redoubt_in};
 use redoubt_types::{HolderId, JournalName};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -117,19 +117,10 @@ fn signed(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
 
 #[tokio::test]
 async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_nothing() {
-    let cluster = DevCluster::start(Options {
-        tls: true,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().tls(true)).await;
     let endpoints = cluster.endpoints().join(",");
     let mut redis = connect(cluster.port("proxy-1")).await;
-    let set: String = redis::cmd("SET")
-        .arg("k")
-        .arg("v")
-        .query_async(&mut redis)
-        .await
-        .unwrap();
+    let set: String = query(&mut redis, ("SET", "k", "v")).await;
     assert_eq!(set, "OK");
 
     let dir = cluster.dir.join("tls");
@@ -211,12 +202,7 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
 
 #[tokio::test]
 async fn a_revoked_admin_is_locked_out_without_a_restart_and_a_new_certificate_works() {
-    let cluster = DevCluster::start(Options {
-        tls: true,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().tls(true).replicas(0)).await;
     let dir = cluster.dir.join("tls");
     certs(&dir, &["--admin", "ann"]).await;
     let ann = cluster.certificate("ann");
@@ -243,12 +229,7 @@ async fn a_revoked_admin_is_locked_out_without_a_restart_and_a_new_certificate_w
 
 #[tokio::test]
 async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
-    let cluster = DevCluster::start(Options {
-        tls: true,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().tls(true).replicas(0)).await;
     let dir = cluster.dir.join("tls");
     let admin = cluster.certificate("admin");
     let files = ClientFiles {
@@ -319,11 +300,7 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
 
 #[tokio::test]
 async fn a_server_with_tls_replication_is_fed_by_its_replay() {
-    let cluster = DevCluster::start(Options {
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let dir = tempfile::tempdir().unwrap();
     let authority = redoubt_tests::Authority::new(dir.path(), "replicas");
     let (cert, key) = authority.sign("replay");
@@ -370,18 +347,9 @@ async fn a_server_with_tls_replication_is_fed_by_its_replay() {
     let args = [&follow[..], &shown[..]].concat();
     let server = redoubt_tests::Server::start_program(Path::new("redis-server"), &args).await;
     let mut redis = connect(cluster.port("proxy-1")).await;
-    redis::cmd("SET")
-        .arg("over")
-        .arg("tls")
-        .exec_async(&mut redis)
-        .await
-        .unwrap();
+    exec(&mut redis, ("SET", "over", "tls")).await;
     eventually("the replica has it", SOON, || async {
-        let value: Option<String> = redis::cmd("GET")
-            .arg("over")
-            .query_async(&mut server.connect().await)
-            .await
-            .unwrap();
+        let value: Option<String> = query(&mut server.connect().await, ("GET", "over")).await;
         value
             .filter(|value| value == "tls")
             .map(drop)

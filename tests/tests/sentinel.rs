@@ -19,11 +19,7 @@ fn ports(cluster: &DevCluster) -> [u16; 2] {
 }
 
 async fn two_cells() -> DevCluster {
-    DevCluster::start(Options {
-        cells: 2,
-        ..Options::default()
-    })
-    .await
+    DevCluster::start(Options::default().cells(2)).await
 }
 
 /// Hands over to the other cell.

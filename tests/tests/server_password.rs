@@ -4,7 +4,8 @@
 use crate::standby::{Standby, unserved};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Raw, Server, assert_catches, eventually, stock, try_connect_as, wait_equal,
+    DevCluster, Options, Raw, Server, assert_catches, ensure, eventually, exec, query, stock, try_connect_as,
+    try_exec, try_query, wait_equal,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,16 +75,12 @@ impl Cell {
 
 async fn write(client: &mut MultiplexedConnection, key: &str, count: usize) {
     for _ in 0..count {
-        redis::cmd("INCR")
-            .arg(key)
-            .exec_async(client)
-            .await
-            .expect("it is acknowledged");
+        exec(client, ("INCR", key)).await;
     }
 }
 
 async fn value(client: &mut MultiplexedConnection, key: &str) -> usize {
-    redis::cmd("GET").arg(key).query_async(client).await.expect("GET")
+    query(client, ("GET", key)).await
 }
 
 #[tokio::test]
@@ -94,10 +91,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
     let mut client = first.client().await;
     write(&mut client, "n", 200).await;
     assert_eq!(
-        redis::cmd("ACL")
-            .arg("WHOAMI")
-            .query_async::<String>(&mut client)
-            .await,
+        try_query::<String>(&mut client, ("ACL", "WHOAMI")).await,
         Ok("default".to_owned())
     );
     // The proxy forwards changes to the server's users, except to its own user.
@@ -118,14 +112,8 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
     let mut app = try_connect_as(first.proxy.port, "app", "pw")
         .await
         .expect("it may authenticate");
-    redis::cmd("SET")
-        .arg(&["a", "1"])
-        .exec_async(&mut app)
-        .await
-        .expect("it may write this");
-    let forbidden = redis::cmd("SET")
-        .arg(&["n", "1"])
-        .exec_async(&mut app)
+    exec(&mut app, ("SET", "a", "1")).await;
+    let forbidden = try_exec(&mut app, ("SET", "n", "1"))
         .await
         .expect_err("and not that");
     assert!(
@@ -135,20 +123,15 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
     // Change the proxy's password while it serves. Existing connections continue, and new ones read the file again.
     let mut direct = first.direct().await;
     std::fs::write(&first.password_file, "another").expect("a file");
-    redis::cmd("ACL")
-        .arg(&["SETUSER", "redoubt", "resetpass", ">another"])
-        .exec_async(&mut direct)
-        .await
-        .expect("the server's admin may");
+    exec(
+        &mut direct,
+        ("ACL", "SETUSER", "redoubt", "resetpass", ">another"),
+    )
+    .await;
     write(&mut first.client().await, "n", 10).await;
     // The proxy authenticates again after its connections are cut.
     for filter in [["TYPE", "replica"], ["USER", "redoubt"]] {
-        redis::cmd("CLIENT")
-            .arg("KILL")
-            .arg(&filter)
-            .exec_async(&mut direct)
-            .await
-            .expect("CLIENT KILL");
+        exec(&mut direct, ("CLIENT", "KILL", &filter)).await;
         write(&mut first.client().await, "n", 10).await;
     }
 
@@ -156,11 +139,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
     let in_step = || async {
         let (mut a, mut b) = (first.direct().await, second.direct().await);
         let (a, b) = (value(&mut a, "n").await, value(&mut b, "n").await);
-        if (a, b) == (230, 230) {
-            Ok(())
-        } else {
-            Err(format!("{a} and {b}"))
-        }
+        ensure((a, b) == (230, 230), format!("{a} and {b}"))
     };
     eventually("the second server is fed", SOON, in_step).await;
     drop(first.server);
@@ -184,28 +163,22 @@ async fn answer(port: u16, words: &[&str]) -> String {
 /// Asserts that an unauthenticated client gets the plain server's reply to every command that the proxy does not refuse.
 async fn nobody_gets_in(cell: &Cell) {
     let mut client = cell.client().await;
-    let names: Vec<String> = redis::cmd("COMMAND")
-        .arg("LIST")
-        .query_async(&mut client)
-        .await
-        .expect("COMMAND LIST");
+    let names: Vec<String> = query(&mut client, ("COMMAND", "LIST")).await;
     assert!(names.len() > 200, "{names:?}");
     let (mut told, mut refused) = (0, Vec::new());
     for name in &names {
         let mut words = vec![name.as_str()];
-        let info: Vec<(String, i64)> = redis::cmd("COMMAND")
-            .arg(&["INFO", name.as_str()])
-            .query_async::<Vec<Vec<redis::Value>>>(&mut client)
-            .await
-            .expect("COMMAND INFO")
-            .iter()
-            .filter_map(|c| {
-                Some((
-                    redis::from_redis_value(c.first()?).ok()?,
-                    redis::from_redis_value(c.get(1)?).ok()?,
-                ))
-            })
-            .collect();
+        let info: Vec<(String, i64)> =
+            query::<Vec<Vec<redis::Value>>>(&mut client, ("COMMAND", "INFO", name.as_str()))
+                .await
+                .iter()
+                .filter_map(|c| {
+                    Some((
+                        redis::from_redis_value(c.first()?).ok()?,
+                        redis::from_redis_value(c.get(1)?).ok()?,
+                    ))
+                })
+                .collect();
         let arity = info.first().map_or(1, |(_, arity)| arity.unsigned_abs() as usize);
         words.resize(arity.max(1), "x");
         let (plain, proxied) = (

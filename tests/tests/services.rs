@@ -1,6 +1,6 @@
 //! Runs a service without its peers, for tests of its ports and settings.
 
-use redoubt_tests::{Program, eventually, free_address, redoubt};
+use redoubt_tests::{Program, ensure, eventually, free_address, redoubt};
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -53,11 +53,7 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
 /// Waits until the program has logged `text`.
 pub(crate) async fn logs(program: &Program, text: &str) {
     eventually(text, SOON, || async {
-        program
-            .log()
-            .contains(text)
-            .then_some(())
-            .ok_or("it is not logged")
+        ensure(program.log().contains(text), "it is not logged")
     })
     .await;
 }

@@ -1,7 +1,8 @@
 //! A cell without a standby compacts by forking its master.
 
 use redoubt_tests::{
-    Cell, DevCluster, NodeSet, Options, assert_equal, connect, eventually, info_field, run, write_all_types,
+    Cell, DevCluster, NodeSet, Options, assert_equal, connect, ensure, eventually, exec, info_field, run,
+    write_all_types,
 };
 use redoubt_types::Quota;
 use rustix::process::Signal;
@@ -62,12 +63,7 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     run(&mut client, "SET k journaled").await;
     let mut master = connect(cluster.port("master-1")).await;
     let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated')";
-    redis::cmd("EVAL")
-        .arg(script)
-        .arg(0)
-        .exec_async(&mut master)
-        .await
-        .unwrap();
+    exec(&mut master, ("EVAL", script, 0)).await;
     let endpoints = cluster.endpoints().join(",");
     let (code, out, err) = cluster
         .redoubt(&["compact", "--endpoints", &endpoints, "--timeout", "60s"])
@@ -107,9 +103,7 @@ async fn h19_a_single_cell_whose_journal_is_full_compacts_below_its_uncommitted_
         .arg("count");
     let is_full = || async {
         let copy = nodes.listed(0, "full").await?.copy.ok_or("the copy is closed")?;
-        (copy.disk_bytes >= Quota::DISK_BYTES_MIN)
-            .then_some(())
-            .ok_or(format!("{copy:?}"))
+        ensure(copy.disk_bytes >= Quota::DISK_BYTES_MIN, format!("{copy:?}"))
     };
     let resumes = async {
         eventually("a full journal", Duration::from_secs(60), is_full).await;

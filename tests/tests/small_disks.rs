@@ -4,7 +4,7 @@
 mod disks;
 
 use disks::{clear, data, fill, free, give_disk, is_given_disks};
-use redoubt_tests::{DevCluster, Dice, Options, Tokens, connect, eventually};
+use redoubt_tests::{DevCluster, Dice, Options, Tokens, connect, ensure, eventually, wait_for_log};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -29,9 +29,7 @@ async fn on_disks_of(mib: u32) -> DevCluster {
             let (_, out, err) = cluster
                 .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
                 .await;
-            (out.matches("follower").count() >= 2)
-                .then_some(())
-                .ok_or(out + &err)
+            ensure(out.matches("follower").count() >= 2, out + &err)
         })
         .await;
     }
@@ -125,11 +123,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
         fill(&cluster, node, 0);
     }
     for node in NODES {
-        eventually("room by trimming", SOON, || async {
-            let log = cluster.log(node);
-            log.contains("the log begins later").then_some(()).ok_or(log)
-        })
-        .await;
+        wait_for_log("the log begins later", SOON, || cluster.log(node)).await;
     }
     tokens.progress(200, SOON).await;
     assert_eq!(pids(&cluster), before, "a node ended");

@@ -1,6 +1,6 @@
 //! Reads from a standby cell may be stale, but are never older than the bound and never show data that could still be lost.
 
-use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, try_connect};
+use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, exec, query, try_connect};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -32,18 +32,9 @@ async fn said(port: u16, command: &[&[u8]]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_of_a_replica_is_never_older_than_its_bound() {
-    let mut cluster = DevCluster::start(Options {
-        cells: 2,
-        ..Options::default()
-    })
-    .await;
+    let mut cluster = DevCluster::start(Options::default().cells(2)).await;
     let mut master = connect(cluster.port("proxy-1")).await;
-    redis::cmd("SET")
-        .arg("n")
-        .arg(0)
-        .exec_async(&mut master)
-        .await
-        .unwrap();
+    exec(&mut master, ("SET", "n", 0)).await;
     let [serving, standby] = cells(&cluster).await;
     let (of_master, of_replica) = (port(&cluster, &serving), port(&cluster, &standby));
     let mut replica = eventually("the standby's answer", SOON, || async {
@@ -68,11 +59,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     let told = acked.clone();
     let writing = tokio::spawn(async move {
         loop {
-            let n: i64 = redis::cmd("INCR")
-                .arg("n")
-                .query_async(&mut master)
-                .await
-                .unwrap();
+            let n: i64 = query(&mut master, ("INCR", "n")).await;
             told.lock().unwrap().push_back((Instant::now(), n));
         }
     });
@@ -120,12 +107,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
 
 #[tokio::test]
 async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() {
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
     let [serving, standby] = cells(&cluster).await;
     let (master, replica) = (
         cluster.port(&format!("proxy-{serving}")),

@@ -2,8 +2,8 @@
 //! Other tools can rely on cluster.json and on the error messages.
 
 use redoubt_tests::{
-    DevCluster, Options, Server, Tokens, assert_catches, connect, eventually, info_field, redoubt, run,
-    wait_equal, write_all_types,
+    DevCluster, Options, Server, Tokens, assert_catches, connect, ensure, eventually, exec, info_field,
+    redoubt, run, wait_equal, write_all_types,
 };
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -137,14 +137,10 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
             .assert_kept_by(&mut connect(cluster.port("proxy-1")).await)
             .await;
         let mut proxy = connect(cluster.port("proxy-1")).await;
-        redis::cmd("DEL")
-            .arg("tokens:orphans:0")
-            .exec_async(&mut proxy)
-            .await
-            .unwrap();
+        exec(&mut proxy, ("DEL", "tokens:orphans:0")).await;
         for w in 1..4 {
             let list = format!("tokens:orphans:{w}");
-            redis::cmd("DEL").arg(list).exec_async(&mut proxy).await.unwrap();
+            exec(&mut proxy, ("DEL", list)).await;
         }
         assert_all_there(&cluster, &cluster.rebuilt().await).await;
     }
@@ -229,11 +225,7 @@ async fn cluster_json_tells_what_runs() {
     let killed = cluster.kill("replay-1");
     eventually("a dead component's pid is null", Duration::from_secs(1), || {
         let pid = cluster.component("replay-1").pid;
-        std::future::ready(if pid.is_none() {
-            Ok(())
-        } else {
-            Err(format!("{pid:?}"))
-        })
+        std::future::ready(ensure(pid.is_none(), format!("{pid:?}")))
     })
     .await;
     cluster.restarted("replay-1", killed).await;
@@ -247,10 +239,7 @@ async fn cluster_json_tells_what_runs() {
 
 #[tokio::test]
 async fn a_component_that_may_not_be_restarted_stays_dead_and_is_shown_as_that() {
-    let options = Options {
-        restart: "never",
-        ..Options::default()
-    };
+    let options = Options::default().restart("never");
     let mut cluster = DevCluster::start(options).await;
     cluster.kill("replica-1");
     tokio::time::sleep(Duration::from_secs(2)).await;

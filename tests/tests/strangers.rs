@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, Forward, NodeSet, Program, Raw, Server, connect, eventually, free_port, redoubt_in,
+    Cell, Forward, NodeSet, Program, Raw, Server, connect, eventually, free_port, query, redoubt_in,
     take_over_and_write,
 };
 use redoubt_types::HolderId;
@@ -46,10 +46,7 @@ fn replay(nodes: &NodeSet, flags: &[&str]) -> (Program, u16) {
 }
 
 async fn keys_at(port: u16) -> u64 {
-    redis::cmd("DBSIZE")
-        .query_async(&mut connect(port).await)
-        .await
-        .unwrap()
+    query(&mut connect(port).await, "DBSIZE").await
 }
 
 #[tokio::test]

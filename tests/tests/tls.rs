@@ -4,7 +4,7 @@ use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
-use redoubt_tests::{Authority, DevCluster, Options, Server, eventually, free_base, wait_equal};
+use redoubt_tests::{Authority, DevCluster, Options, Server, eventually, exec, free_base, query, wait_equal};
 use rustix::process::Signal;
 use std::path::Path;
 use std::sync::Arc;
@@ -142,18 +142,10 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
     assert_eq!(cell.cli(&["GET", "k"]).await, "v");
     // The proxy knows only the server's TLS port, so all its connections use TLS, including capture.
     let mut direct = cell.server.connect().await;
-    let list: String = redis::cmd("CLIENT")
-        .arg(&["LIST", "TYPE", "replica"])
-        .query_async(&mut direct)
-        .await
-        .expect("CLIENT LIST");
+    let list: String = query(&mut direct, ("CLIENT", "LIST", "TYPE", "replica")).await;
     assert_eq!(list.lines().count(), 1, "{list}");
     // Capture reconnects after a cut.
-    redis::cmd("CLIENT")
-        .arg(&["KILL", "TYPE", "replica"])
-        .exec_async(&mut direct)
-        .await
-        .expect("CLIENT KILL");
+    exec(&mut direct, ("CLIENT", "KILL", "TYPE", "replica")).await;
     assert_eq!(cell.cli(&["SET", "k2", "v"]).await, "OK");
 
     // The connection fails without a client certificate, or if either side does not trust the other's authority.

@@ -8,11 +8,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_servers_own_clients() {
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2)).await;
     let journal = cluster.journal();
     let serving = journal.describe(SOON).await.unwrap().writer.holder_name;
     let standby = if serving == "proxy-1" {

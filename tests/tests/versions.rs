@@ -3,8 +3,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, run, stock, wait_equal,
-    write_all_types,
+    DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, query, run, stock,
+    try_query, wait_equal, write_all_types,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -175,13 +175,11 @@ async fn folds_though_no_two_servers_write_the_same(
         }
     }
     command(&mut proxy, &["SET", "last", "1"]).await.unwrap();
-    eventually("the replica has it", SOON, || {
+    eventually("the replica has it", SOON, || async {
         let mut replica = replica.clone();
-        async move {
-            match command(&mut replica, &["EXISTS", "last"]).await {
-                Ok(redis::Value::Int(1)) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+        match command(&mut replica, &["EXISTS", "last"]).await {
+            Ok(redis::Value::Int(1)) => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     })
     .await;
@@ -234,12 +232,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     }
     tokio::time::sleep(Duration::from_millis(1600)).await;
     let has = async |conn: &mut MultiplexedConnection| {
-        let has: bool = redis::cmd("HEXISTS")
-            .arg("h23")
-            .arg("f")
-            .query_async(conn)
-            .await
-            .unwrap();
+        let has: bool = query(conn, ("HEXISTS", "h23", "f")).await;
         has
     };
     assert!(has(&mut proxy).await, "the master itself lost the field");
@@ -262,21 +255,15 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
     )
     .await;
     let mut replica = connect(cluster.port("replica-1")).await;
-    eventually("the effect on the replica", SOON, || {
+    eventually("the effect on the replica", SOON, || async {
         let mut replica = replica.clone();
-        async move {
-            let value: Option<String> = redis::cmd("HGET")
-                .arg("float")
-                .arg("f")
-                .query_async(&mut replica)
-                .await?;
-            match value.as_deref() {
-                Some("2.5") => Ok(()),
-                _ => Err(redis::RedisError::from((
-                    redis::ErrorKind::ClientError,
-                    "not yet",
-                ))),
-            }
+        let value: Option<String> = try_query(&mut replica, ("HGET", "float", "f")).await?;
+        match value.as_deref() {
+            Some("2.5") => Ok(()),
+            _ => Err(redis::RedisError::from((
+                redis::ErrorKind::ClientError,
+                "not yet",
+            ))),
         }
     })
     .await;

@@ -1,6 +1,6 @@
 //! A write through the proxy can be read back, and reaches the replica and the journal unchanged.
 
-use redoubt_tests::{DevCluster, Options, connect, info_field, wait_equal};
+use redoubt_tests::{DevCluster, Options, connect, ensure, exec, info_field, query, wait_equal};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -8,33 +8,14 @@ use tokio::process::Command;
 async fn a_write_is_read_back_and_is_on_the_replica() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut proxy = connect(cluster.port("proxy-1")).await;
-    redis::cmd("SET")
-        .arg("greeting")
-        .arg("hello")
-        .exec_async(&mut proxy)
-        .await
-        .unwrap();
-    let read: String = redis::cmd("GET")
-        .arg("greeting")
-        .query_async(&mut proxy)
-        .await
-        .unwrap();
+    exec(&mut proxy, ("SET", "greeting", "hello")).await;
+    let read: String = query(&mut proxy, ("GET", "greeting")).await;
     assert_eq!(read, "hello");
     let mut replica = connect(cluster.port("replica-1")).await;
-    redoubt_tests::eventually("the write on the replica", Duration::from_secs(5), || {
+    redoubt_tests::eventually("the write on the replica", Duration::from_secs(5), || async {
         let mut replica = replica.clone();
-        async move {
-            let read: Option<String> = redis::cmd("GET")
-                .arg("greeting")
-                .query_async(&mut replica)
-                .await
-                .unwrap();
-            if read.as_deref() == Some("hello") {
-                Ok(())
-            } else {
-                Err(format!("{read:?}"))
-            }
-        }
+        let read: Option<String> = query(&mut replica, ("GET", "greeting")).await;
+        ensure(read.as_deref() == Some("hello"), format!("{read:?}"))
     })
     .await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -70,11 +51,10 @@ async fn after_every_redis_benchmark_master_replica_and_journal_are_equal() {
                 .unwrap()
                 .position
                 .tail;
-            if offset == tail.to_string() {
-                Ok(())
-            } else {
-                Err(format!("offset {offset}, tail {tail}"))
-            }
+            ensure(
+                offset == tail.to_string(),
+                format!("offset {offset}, tail {tail}"),
+            )
         },
     )
     .await;

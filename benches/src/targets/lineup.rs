@@ -24,11 +24,7 @@ impl Lineup {
     /// Starts the systems. Redoubt's programs get the variables `env`.
     pub(super) async fn start(rounds: usize, kinds: &[Kind], env: Vec<(&'static str, String)>) -> Lineup {
         let systems = join_all(kinds.iter().map(|kind| System::start_in(*kind, env.clone()))).await;
-        Lineup {
-            systems,
-            env,
-            rounds,
-        }
+        Lineup { systems, env, rounds }
     }
 
     /// Runs the rounds of one load. Returns each system's round with the median `figure`.

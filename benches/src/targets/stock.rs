@@ -76,11 +76,6 @@ impl Wanted {
     }
 }
 
-/// Whether `wanted` selects `one`. An empty list selects everything.
-pub(crate) fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
-    wanted.is_empty() || wanted.contains(one)
-}
-
 /// Runs the benchmark and prints the tables.
 ///
 /// # Errors

@@ -3,7 +3,7 @@
 use super::twemproxy::Twemproxy;
 use crate::load::{Target, fill, local};
 use redoubt_client::Client;
-use redoubt_tests::{DevCluster, Options, Server, eventually, info_field};
+use redoubt_tests::{DevCluster, Options, Server, ensure, eventually, info_field};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -204,21 +204,15 @@ async fn replicated() -> Vec<Server> {
         servers.push(Server::start(&args).await);
     }
     let conn = servers[0].connect().await;
-    let following = || {
+    let following = || async {
         let mut conn = conn.clone();
-        async move {
-            let count = info_field(&mut conn, "replication", "connected_slaves").await;
-            let mut online = 0;
-            for i in 0..count.parse().unwrap_or(0) {
-                let told = info_field(&mut conn, "replication", &format!("slave{i}")).await;
-                online += u32::from(told.contains("state=online"));
-            }
-            if online == 2 {
-                Ok(())
-            } else {
-                Err(format!("{online} do"))
-            }
+        let count = info_field(&mut conn, "replication", "connected_slaves").await;
+        let mut online = 0;
+        for i in 0..count.parse().unwrap_or(0) {
+            let told = info_field(&mut conn, "replication", &format!("slave{i}")).await;
+            online += u32::from(told.contains("state=online"));
         }
+        ensure(online == 2, format!("{online} do"))
     };
     eventually("two replicas follow", FOLLOW_MAX, following).await;
     servers

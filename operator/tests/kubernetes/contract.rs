@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
 use redoubt_kubernetes::KubernetesSite;
-use redoubt_tests::eventually;
+use redoubt_tests::{eventually, try_exec};
 use redoubt_workload::{Action, Container, Deployed, Site, Status, Token};
 use serde_json::{Value, from_value, json};
 use std::sync::Arc;
@@ -118,10 +118,7 @@ fn remove(name: &str) -> Value {
 async fn ask(container: &Container, line: &str) -> redis::RedisResult<redis::Value> {
     let client = redis::Client::open(format!("redis://{}", container.address.as_ref().unwrap()))?;
     let mut connection = client.get_multiplexed_async_connection().await?;
-    redis::cmd("AUTH")
-        .arg(PASSWORD)
-        .exec_async(&mut connection)
-        .await?;
+    try_exec(&mut connection, ("AUTH", PASSWORD)).await?;
     redis::Cmd::new()
         .arg(Vec::from_iter(line.split(' ')))
         .query_async(&mut connection)

@@ -8,7 +8,7 @@ use super::{REPOSITORY, dns, each, enter, shell, text, until};
 use crate::lab::{Event, PATIENCE, Plan, setting};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{Server, Tokens};
+use redoubt_tests::{Server, Tokens, exec, try_query};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
@@ -360,11 +360,7 @@ impl Test {
         let client = redis::Client::open(format!("redis://{}", found[0])).unwrap();
         let mut connection = client.get_multiplexed_async_connection().await.unwrap();
         if let Ok(password) = fs::read_to_string(self.dir.join(format!("{instance}-password"))) {
-            redis::cmd("AUTH")
-                .arg(password.trim())
-                .exec_async(&mut connection)
-                .await
-                .unwrap();
+            exec(&mut connection, ("AUTH", password.trim())).await;
         }
         connection
     }
@@ -373,11 +369,7 @@ impl Test {
     async fn count_in_cache(&self, expected: u32) {
         let mut cache = self.connect(&self.east, "cache").await;
         assert_eq!(cache.incr("count", 1).await, Ok(expected));
-        let replicas = redis::cmd("WAIT")
-            .arg(1)
-            .arg(PATIENCE.as_millis() as u64)
-            .query_async(&mut cache)
-            .await;
+        let replicas = try_query(&mut cache, ("WAIT", 1, PATIENCE.as_millis() as u64)).await;
         assert_eq!(replicas, Ok(1));
     }
 

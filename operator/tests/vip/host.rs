@@ -3,6 +3,7 @@
 use super::sentinels::start_sentinel;
 use super::*;
 use crate::lab::{A1, A2};
+use redoubt_tests::ensure;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// It runs on a1, so that it answers while the link is down.
@@ -13,9 +14,7 @@ async fn metrics_show(sample: &str) {
         let (mut stream, mut page) = (A1.tcp("127.0.0.1:9100").await?, String::new());
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
         stream.read_to_string(&mut page).await?;
-        page.contains(sample)
-            .then_some(())
-            .ok_or(std::io::Error::other(page))
+        ensure(page.contains(sample), std::io::Error::other(page))
     })
     .await;
 }

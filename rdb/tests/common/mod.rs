@@ -142,7 +142,9 @@ pub struct Server {
 impl Server {
     /// Starts the server `name` on a copy of the file `rdb`, if any. `small` limits the number of elements in a packed encoding.
     pub fn start(name: &str, rdb: Option<&[u8]>, small: Option<u32>, args: &[&str]) -> Server {
-        let mut all = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
+        let mut all = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"]
+            .map(str::to_owned)
+            .to_vec();
         all.extend(small.into_iter().flat_map(|small| thresholds(name, small)));
         all.extend(args.iter().map(|arg| (*arg).to_owned()));
         let process = ServerProcess::start(program(name), &all, rdb);

@@ -85,6 +85,13 @@ impl Lab {
         Self::with(Plan::default()).await
     }
 
+    /// Starts a lab that commits all writes at once.
+    pub(crate) async fn committing() -> Self {
+        let lab = Self::new().await;
+        lab.commit_ever();
+        lab
+    }
+
     /// Starts a lab that spreads its clients over three threads, in turn.
     pub(crate) async fn with_threads() -> Self {
         Self::with(Plan {
@@ -328,6 +335,18 @@ impl Client {
             Ok(Ok(_)) => assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(want)),
             other => panic!("{other:?} instead of {:?}", String::from_utf8_lossy(want)),
         }
+    }
+
+    /// Sends `commands`, and asserts that the next bytes are `replies`.
+    pub(crate) async fn exchange(&mut self, commands: &str, replies: &str) {
+        self.send(commands).await;
+        self.expect(replies).await;
+    }
+
+    /// Sends `commands`, and asserts that no reply arrives for a while.
+    pub(crate) async fn send_unanswered(&mut self, commands: &str) {
+        self.send(commands).await;
+        self.expect_silence().await;
     }
 
     /// Reads the next line, without its CR LF.

@@ -5,8 +5,8 @@ use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_proxy::upstream::{Control, Upstream};
 use redoubt_resp::info::{parse_info, parse_replication};
-use redoubt_types::Offset;
 use redoubt_test_server::{REDIS_SERVER, ServerProcess};
+use redoubt_types::Offset;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -36,11 +36,9 @@ async fn end_script(lab: &Lab, script: &mut Client) {
 
 #[tokio::test]
 async fn h11_who_comes_while_the_server_is_busy_is_answered_as_by_the_server() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut was_there = lab.client().await;
-    was_there.send("PING\r\n").await;
-    was_there.expect("+PONG\r\n").await;
+    was_there.exchange("PING\r\n", "+PONG\r\n").await;
     let mut script = keep_busy(&lab).await;
     was_there.send("GET k\r\nSET k v\r\n").await;
     was_there.expect(format!("-{BUSY}\r\n-{BUSY}\r\n")).await;
@@ -71,8 +69,7 @@ async fn h11_who_comes_while_the_server_is_busy_is_answered_as_by_the_server() {
         }
     }
     end_script(&lab, &mut script).await;
-    was_there.send("SET k v\r\n").await;
-    was_there.expect("+OK\r\n").await;
+    was_there.exchange("SET k v\r\n", "+OK\r\n").await;
     assert_eq!(lab.session.ended(), None);
 }
 
@@ -100,20 +97,16 @@ async fn answer(client: &mut Client) -> Vec<String> {
 
 #[tokio::test]
 async fn what_a_client_has_said_to_a_busy_server_is_in_force_afterwards() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
     let (mut speaks_3, mut aborts, mut begins) = (lab.client().await, lab.client().await, lab.client().await);
     speaks_3.send("HELLO 3\r\n").await;
     answer(&mut speaks_3).await;
-    aborts.send("MULTI\r\nSET k v\r\n").await;
-    aborts.expect("+OK\r\n").await;
+    aborts.exchange("MULTI\r\nSET k v\r\n", "+OK\r\n").await;
     aborts.expect_busy().await;
-    begins.send("MULTI\r\n").await;
-    begins.expect("+OK\r\n").await;
+    begins.exchange("MULTI\r\n", "+OK\r\n").await;
     end_script(&lab, &mut script).await;
-    speaks_3.send("GET none\r\n").await;
-    speaks_3.expect("_\r\n").await;
+    speaks_3.exchange("GET none\r\n", "_\r\n").await;
     aborts.send("SET k w\r\nEXEC\r\nEXISTS k\r\n").await;
     aborts
         .expect("+QUEUED\r\n-EXECABORT Transaction discarded because of previous errors.\r\n:0\r\n")
@@ -124,8 +117,7 @@ async fn what_a_client_has_said_to_a_busy_server_is_in_force_afterwards() {
 
 #[tokio::test]
 async fn what_a_busy_server_has_refused_is_never_executed() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
     let mut clients = Vec::new();
     for n in 0..8 {
@@ -138,8 +130,7 @@ async fn what_a_busy_server_has_refused_is_never_executed() {
                 answer(&mut client).await;
             }
             _ => {
-                client.send("RESET\r\n").await;
-                client.expect("+RESET\r\n").await;
+                client.exchange("RESET\r\n", "+RESET\r\n").await;
             }
         }
         let value = "x".repeat(1 + n * 20_000);
@@ -153,15 +144,13 @@ async fn what_a_busy_server_has_refused_is_never_executed() {
     }
     end_script(&lab, &mut script).await;
     for mut client in clients {
-        client.send("DBSIZE\r\n").await;
-        client.expect(":0\r\n").await;
+        client.exchange("DBSIZE\r\n", ":0\r\n").await;
     }
 }
 
 #[tokio::test]
 async fn a_script_that_is_sent_while_the_server_says_nothing_is_refused_once_it_does() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut own = lab.client().await;
     own.send("SELECT 1\r\nEVAL return(1) 0\r\n").await;
     own.expect("+OK\r\n:1\r\n").await;
@@ -176,14 +165,12 @@ async fn a_script_that_is_sent_while_the_server_says_nothing_is_refused_once_it_
     own.send("EVAL return(1) 0\r\n").await;
     own.expect_busy().await;
     end_script(&lab, &mut direct).await;
-    own.send("EVAL return(1) 0\r\n").await;
-    own.expect(":1\r\n").await;
+    own.exchange("EVAL return(1) 0\r\n", ":1\r\n").await;
 }
 
 #[tokio::test]
 async fn h11_a_script_can_be_ended_by_whoever_comes_with_hello() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
     for words in ["FUNCTION KILL", "SCRIPT KILL"] {
         // These are more clients than the proxy has spare connections.
@@ -219,8 +206,7 @@ async fn h25_a_script_that_has_written_and_says_that_the_server_is_busy_waits_fo
     let mut other = lab.client().await;
     other.send("GET k\r\n").await;
     other.expect_busy().await;
-    forges.send("GET k\r\n").await;
-    forges.expect_silence().await;
+    forges.send_unanswered("GET k\r\n").await;
     end_script(&lab, &mut script).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     forges.expect_silence().await;
@@ -242,8 +228,7 @@ fn catches_a_script_that_is_believed() {
 async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [Client; 2]) {
     let (mut client, mut loader, mut caller) = (lab.client().await, lab.client().await, lab.direct().await);
     lab.commit_all().await;
-    client.send("SELECT 9\r\n").await;
-    client.expect("+OK\r\n").await;
+    client.exchange("SELECT 9\r\n", "+OK\r\n").await;
     let library = "#!lua name=l\nredis.register_function('endless', function() while true do end end)";
     let load = format!(
         "*3\r\n$8\r\nFUNCTION\r\n$4\r\nLOAD\r\n${}\r\n{library}\r\n",
@@ -277,6 +262,5 @@ async fn function_stats_is_answered_while_a_function_keeps_the_server_busy() {
 async fn function_stats_shows_no_uncommitted_function() {
     let lab = Lab::new().await;
     let (mut client, _others) = keep_busy_with_a_function(&lab, false).await;
-    client.send("FUNCTION STATS\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("FUNCTION STATS\r\n").await;
 }

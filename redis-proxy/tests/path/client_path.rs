@@ -24,12 +24,10 @@ async fn a_reply_is_held_until_its_effects_are_committed() {
 async fn a_reader_never_sees_what_is_not_committed() {
     let lab = Lab::new().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
-    reader.send("GET k\r\n").await;
-    reader.expect("$-1\r\n").await;
+    reader.exchange("GET k\r\n", "$-1\r\n").await;
     lab.write(&mut writer, "SET k dirty\r\n").await;
     writer.expect_silence().await;
-    reader.send("GET k\r\n").await;
-    reader.expect_silence().await;
+    reader.send_unanswered("GET k\r\n").await;
     lab.commit_all().await;
     reader.expect("$5\r\ndirty\r\n").await;
     writer.expect("+OK\r\n").await;
@@ -58,8 +56,7 @@ async fn errors_and_pushes_are_held_as_well() {
 
 #[tokio::test]
 async fn a_big_value_passes_both_ways() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let value: Vec<u8> = (0..20 * 1024 * 1024u32).map(|i| (i % 251) as u8).collect();
     let header = format!("*3\r\n$3\r\nSET\r\n$3\r\nbig\r\n${}\r\n", value.len());
@@ -73,8 +70,7 @@ async fn a_big_value_passes_both_ways() {
 
 #[tokio::test]
 async fn a_long_pipeline_keeps_its_order() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let n = 20_000;
     let (mut commands, mut replies) = (String::new(), String::new());
@@ -91,8 +87,7 @@ async fn a_long_pipeline_keeps_its_order() {
 
 #[tokio::test]
 async fn a_client_that_reads_nothing_before_it_has_written_all_gets_all_its_answers() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let value = "v".repeat(100);
     // This is far more than socket buffers hold: 20 MB of commands and 2 MB of replies.
@@ -110,8 +105,7 @@ async fn a_client_that_reads_nothing_before_it_has_written_all_gets_all_its_answ
 
 #[tokio::test]
 async fn a_script_may_nest_its_answer_as_deep_as_the_server_lets_it() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     let script = "local all={} local t=all for i=1,7000 do t[1]={} t=t[1] end return all";
     for _ in 0..3 {
@@ -152,10 +146,8 @@ async fn when_the_server_closes_what_is_held_is_delivered_first() {
 async fn the_sessions_end_closes_and_writes_nothing() {
     let lab = Lab::new().await;
     let (mut writer, mut idle) = (lab.client().await, lab.client().await);
-    idle.send("PING\r\n").await;
-    idle.expect("+PONG\r\n").await;
-    writer.send("SET k v\r\n").await;
-    writer.expect_silence().await;
+    idle.exchange("PING\r\n", "+PONG\r\n").await;
+    writer.send_unanswered("SET k v\r\n").await;
     lab.session.end(EndReason::Fenced("by the test".to_owned()));
     writer.expect_end().await;
     idle.expect_end().await;
@@ -170,10 +162,8 @@ async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
     })
     .await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
-    client.send("SET k v\r\n").await;
-    client.expect_silence().await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
+    client.send_unanswered("SET k v\r\n").await;
     client.expect_end().await;
 }
 
@@ -185,10 +175,8 @@ async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
     })
     .await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
-    client.send("BLPOP l 0.5\r\n").await;
-    client.expect_silence().await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
+    client.send_unanswered("BLPOP l 0.5\r\n").await;
     client.expect_silence().await;
     client.expect("*-1\r\n").await;
 }
@@ -211,13 +199,11 @@ async fn backpressure_stops_requests_but_not_replies() {
     client.expect("+OK\r\n").await;
     client.expect_silence().await;
     let mut direct = lab.direct().await;
-    direct.send("EXISTS n\r\n").await;
-    direct.expect(":0\r\n").await;
+    direct.exchange("EXISTS n\r\n", ":0\r\n").await;
     press(&lab.session, false);
     client.expect(":1\r\n").await;
     press(&lab.session, true);
-    client.send("INCR n\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("INCR n\r\n").await;
     press(&lab.session, false);
     client.expect(":2\r\n").await;
 }
@@ -231,27 +217,22 @@ async fn a_request_that_waits_past_the_deadline_is_never_executed_and_who_says_n
     .await;
     let (mut client, mut silent) = (lab.client().await, lab.client().await);
     for client in [&mut client, &mut silent] {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     press(&lab.session, true);
-    client.send("INCR n\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("INCR n\r\n").await;
     client.expect_end().await;
     silent.expect_silence().await;
     press(&lab.session, false);
     lab.commit_ever();
-    silent.send("EXISTS n\r\n").await;
-    silent.expect(":0\r\n").await;
+    silent.exchange("EXISTS n\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
 async fn requests_before_a_half_close_are_executed_although_they_had_to_wait() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
     press(&lab.session, true);
     client.send("INCR n\r\n").await;
     client.conn.shutdown().await.unwrap();
@@ -269,8 +250,7 @@ async fn who_comes_while_nothing_is_served_waits_for_a_session() {
     })
     .await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("PING\r\n").await;
     lab.serving.send_replace(Some(lab.session.clone()));
     client.expect("+PONG\r\n").await;
 }
@@ -297,8 +277,7 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
     .await;
     lab.commit_ever();
     let mut client = lab.client().await;
-    client.send("GET k\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("GET k\r\n").await;
     // A renewal of zero length counts only if the barrier's reply came before it, so repeat it.
     let renews = async {
         loop {
@@ -311,12 +290,10 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
         () = client.expect("$-1\r\n") => {}
         () = renews => unreachable!("it never ends"),
     }
-    client.send("GET k\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("GET k\r\n").await;
     lab.renew(SOON);
     client.expect("$-1\r\n").await;
-    client.send("GET k\r\n").await;
-    client.expect("$-1\r\n").await;
+    client.exchange("GET k\r\n", "$-1\r\n").await;
 }
 
 #[tokio::test]
@@ -345,16 +322,14 @@ async fn h09_another_process_at_the_address_ends_the_session() {
     let reason = lab.env.timeout(SOON, wrong.wait_end()).await.unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
     let mut direct = lab.direct().await;
-    direct.send("EXISTS k\r\n").await;
-    direct.expect(":0\r\n").await;
+    direct.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
 async fn h09_a_promotion_from_outside_ends_the_session_and_drops_what_is_held() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("SET k v\r\n").await;
-    client.expect_silence().await;
+    client.send_unanswered("SET k v\r\n").await;
     // After REPLICAOF and REPLICAOF NO ONE, the process is the same, the replid is new, and the offset need not be lower.
     let mut control = lab.server.control(&lab.env).await;
     control
@@ -393,8 +368,7 @@ async fn a_server_that_answers_with_no_fence_ends_the_session_after_a_while() {
     .await;
     lab.commit_ever();
     let mut client = lab.client().await;
-    client.send("SET k v\r\n").await;
-    client.expect("+OK\r\n").await;
+    client.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
     control
         .call(&[b"ACL", b"SETUSER", b"default", b"-info"], SOON)
@@ -426,11 +400,9 @@ async fn what_is_passed_between_two_fences_is_bounded() {
         ))
         .await;
     lab.env.sleep(A_WHILE).await;
-    small.send("INCR n\r\n").await;
-    small.expect_silence().await;
+    small.send_unanswered("INCR n\r\n").await;
     let mut direct = lab.direct().await;
-    direct.send("EXISTS n\r\n").await;
-    direct.expect(":0\r\n").await;
+    direct.exchange("EXISTS n\r\n", ":0\r\n").await;
     lab.begin_fencing();
     large.expect("+OK\r\n").await;
     small.expect(":1\r\n").await;
@@ -447,13 +419,10 @@ fn catches_requests_that_are_passed_without_a_bound() {
 
 #[tokio::test]
 async fn a_client_that_begins_to_cache_and_gets_no_reply_delays_no_write() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut silent, mut writer) = (lab.client().await, lab.client().await);
-    silent.send("SELECT 1\r\n").await;
-    silent.expect("+OK\r\n").await;
+    silent.exchange("SELECT 1\r\n", "+OK\r\n").await;
     silent.send("CLIENT REPLY OFF\r\nCLIENT TRACKING on\r\n").await;
     silent.expect_silence().await;
-    writer.send("SET k v\r\n").await;
-    writer.expect("+OK\r\n").await;
+    writer.exchange("SET k v\r\n", "+OK\r\n").await;
 }

@@ -13,16 +13,14 @@ async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
     listener
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
         .await;
-    idle.send("PING\r\n").await;
-    idle.expect("+PONG\r\n").await;
+    idle.exchange("PING\r\n", "+PONG\r\n").await;
     blocked.send("BLPOP list 0\r\n").await;
     midway
         .send_as_it_is("*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$100\r\nx")
         .await;
     midway.expect("+PONG\r\n").await;
     writer.send("SET k v\r\n").await;
-    writer.send("GET k\r\n").await;
-    writer.expect_silence().await;
+    writer.send_unanswered("GET k\r\n").await;
 
     lab.drain.send_replace(true);
     for client in [&mut idle, &mut midway, &mut blocked, &mut listener] {
@@ -33,8 +31,7 @@ async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
         "somebody new is let in"
     );
     // This command comes too late, and is not executed.
-    writer.send("SET k later\r\n").await;
-    writer.expect_silence().await;
+    writer.send_unanswered("SET k later\r\n").await;
     lab.commit_ever();
     writer.expect("+OK\r\n$1\r\nv\r\n").await;
     writer.expect_end().await;
@@ -46,8 +43,7 @@ async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
 
 #[tokio::test]
 async fn a_drain_waits_for_a_slow_command() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let script = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+900000; \
                   repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
@@ -63,8 +59,7 @@ async fn a_drain_waits_for_a_slow_command() {
 async fn a_drain_reads_what_has_arrived_and_lets_a_client_take_it_slowly() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
     // The commands fit in one read, so the drain sees all of them.
     let value = "v".repeat(20_000);
     client

@@ -6,8 +6,7 @@ use tokio::io::AsyncWriteExt;
 
 #[tokio::test]
 async fn no_answers_come_to_who_wants_none_and_the_others_stay_in_order() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let mut commands = "INCR n\r\nCLIENT REPLY SKIP\r\nINCR n\r\nINCR n\r\nCLIENT REPLY OFF\r\n".to_owned();
     commands += &"INCR n\r\n".repeat(1000);
@@ -18,8 +17,7 @@ async fn no_answers_come_to_who_wants_none_and_the_others_stay_in_order() {
 
 #[tokio::test]
 async fn reset_begins_anew() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
         .send("SELECT 3\r\nSET k v\r\nWATCH k\r\nMULTI\r\nINCR n\r\nRESET\r\nEXEC\r\nGET k\r\nGET n\r\n")
@@ -38,20 +36,17 @@ async fn reset_begins_anew() {
 
 #[tokio::test]
 async fn nothing_behind_a_quit_is_executed() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client.send("INCR n\r\nQUIT\r\nINCR n\r\n").await;
     assert_eq!(client.rest().await, b":1\r\n+OK\r\n");
     let mut client = lab.client().await;
-    client.send("GET n\r\n").await;
-    client.expect("$1\r\n1\r\n").await;
+    client.exchange("GET n\r\n", "$1\r\n1\r\n").await;
 }
 
 #[tokio::test]
 async fn every_answer_of_a_pipeline_comes_before_the_end_to_who_half_closes() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     for own in [false, true] {
         let (mut client, n) = (lab.client().await, 5_000);
         let (mut commands, mut answers) = ("DEL n\r\n".to_owned(), ":".to_owned());
@@ -84,8 +79,7 @@ fn large(len: usize) -> (String, &'static str, String) {
 
 #[tokio::test]
 async fn who_is_owed_megabytes_may_write_megabytes_before_it_reads() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (set, get, answer) = large(1_000_000);
     let mut client = lab.client().await;
     client.send_as_it_is(set.as_bytes()).await;
@@ -96,8 +90,7 @@ async fn who_is_owed_megabytes_may_write_megabytes_before_it_reads() {
 
 #[tokio::test]
 async fn who_stops_reading_is_waited_for_and_hinders_nobody() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut slow, mut other) = (lab.client().await, lab.client().await);
     let value = "v".repeat(1_000_000);
     other
@@ -115,6 +108,5 @@ async fn who_stops_reading_is_waited_for_and_hinders_nobody() {
         slow.expect(&value).await;
         slow.expect("\r\n").await;
     }
-    slow.send("PING\r\n").await;
-    slow.expect("+PONG\r\n").await;
+    slow.exchange("PING\r\n", "+PONG\r\n").await;
 }

@@ -16,8 +16,7 @@ fn echo(bytes: usize, sent: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn how_long_an_argument_may_be_is_what_the_server_is_set_to() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut direct = lab.direct().await;
     for (limit, bytes, takes) in [
         ("512mb", 512 * 1024 * 1024, true),
@@ -30,8 +29,7 @@ async fn how_long_an_argument_may_be_is_what_the_server_is_set_to() {
         // The server reports the error as soon as it has the length, whether or not more bytes follow.
         for sent in [0, 1, 70_000] {
             let mut client = lab.client().await;
-            client.send("PING\r\n").await;
-            client.expect("+PONG\r\n").await;
+            client.exchange("PING\r\n", "+PONG\r\n").await;
             client.send_as_it_is(echo(bytes, sent)).await;
             if takes {
                 client.expect_silence().await;
@@ -47,8 +45,7 @@ async fn how_long_an_argument_may_be_is_what_the_server_is_set_to() {
 
 #[tokio::test]
 async fn a_command_may_have_as_many_arguments_as_the_server_takes() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let keys = 1_200_000;
     let mut bytes = format!("SET k v\r\n*{}\r\n$3\r\nDEL\r\n", keys + 1).into_bytes();
@@ -71,8 +68,7 @@ async fn a_command_may_have_as_many_arguments_as_the_server_takes() {
 
 #[tokio::test]
 async fn a_query_beyond_the_servers_buffer_closes_as_there() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut direct = lab.direct().await;
     config(&mut direct, "client-query-buffer-limit", "1mb").await;
     for mut client in [lab.direct().await, lab.client().await] {
@@ -81,14 +77,12 @@ async fn a_query_beyond_the_servers_buffer_closes_as_there() {
         client.send_some(&bytes).await;
         client.expect_end().await;
     }
-    direct.send("EXISTS k\r\n").await;
-    direct.expect(":0\r\n").await;
+    direct.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
 async fn who_is_one_too_many_for_the_server_is_told_so() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut served = lab.client().await;
     served.send("SUBSCRIBE c\r\n").await;
     served.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
@@ -118,17 +112,14 @@ async fn who_is_one_too_many_for_the_server_is_told_so() {
     }
     config(&mut direct, "maxclients", "1000").await;
     let mut other = lab.client().await;
-    other.send("SUBSCRIBE d\r\n").await;
-    other.expect("*3\r\n").await;
+    other.exchange("SUBSCRIBE d\r\n", "*3\r\n").await;
 }
 
 #[tokio::test]
 async fn a_server_without_memory_says_so() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut direct, mut client) = (lab.direct().await, lab.client().await);
-    client.send("SET k v\r\n").await;
-    client.expect("+OK\r\n").await;
+    client.exchange("SET k v\r\n", "+OK\r\n").await;
     config(&mut direct, "maxmemory", "1").await;
     direct.send("SET k w\r\n").await;
     let want = direct.line().await;
@@ -144,8 +135,7 @@ async fn a_server_without_memory_says_so() {
 
 #[tokio::test]
 async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut direct = lab.direct().await;
     direct
         .send_as_it_is("CONFIG SET client-output-buffer-limit \"pubsub 8mb 0 0\"\r\n")

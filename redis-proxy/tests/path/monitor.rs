@@ -12,15 +12,13 @@ async fn shown(monitor: &mut Client) -> String {
 
 async fn monitor(lab: &Lab) -> Client {
     let mut monitor = lab.client().await;
-    monitor.send("MONITOR\r\n").await;
-    monitor.expect("+OK\r\n").await;
+    monitor.exchange("MONITOR\r\n", "+OK\r\n").await;
     monitor
 }
 
 #[tokio::test]
 async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
     for round in 0..3 {
         // Each client gets a dedicated connection, which the proxy proves, or uses a shared one. Each reply needs a barrier.
@@ -62,8 +60,7 @@ async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
 
 #[tokio::test]
 async fn monitor_asks_for_no_fence_while_no_client_does_anything() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut watching, mut other) = (monitor(&lab).await, monitor(&lab).await);
     let mut control = lab.server.control(&lab.env).await;
     control.call(&[b"CONFIG", b"RESETSTAT"], SOON).await.unwrap();
@@ -72,8 +69,7 @@ async fn monitor_asks_for_no_fence_while_no_client_does_anything() {
     assert!(!stats.as_str().unwrap().contains("cmdstat_info"), "{stats:?}");
     // A monitor's own command causes only a few barriers, although each monitor sees every barrier.
     for watching in [&mut watching, &mut other] {
-        watching.send("PING\r\n").await;
-        watching.expect("+").await;
+        watching.exchange("PING\r\n", "+").await;
     }
     lab.env.sleep(A_WHILE).await;
     let stats = control.call(&[b"INFO", b"commandstats"], SOON).await.unwrap();
@@ -84,8 +80,7 @@ async fn monitor_asks_for_no_fence_while_no_client_does_anything() {
 
 #[tokio::test]
 async fn monitor_ends_with_reset_and_shows_large_commands_whole() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
     let mut client = lab.client().await;
     let value = "v".repeat(300_000);
@@ -96,9 +91,7 @@ async fn monitor_ends_with_reset_and_shows_large_commands_whole() {
     assert_eq!(shown(&mut watching).await, format!("\"SET\" \"k\" \"{value}\""));
     watching.send("RESET\r\n").await;
     while watching.line().await != "+RESET" {}
-    client.send("GET k\r\n").await;
-    client.expect("$300000\r\n").await;
+    client.exchange("GET k\r\n", "$300000\r\n").await;
     watching.expect_silence().await;
-    watching.send("ECHO me\r\n").await;
-    watching.expect("$2\r\nme\r\n").await;
+    watching.exchange("ECHO me\r\n", "$2\r\nme\r\n").await;
 }

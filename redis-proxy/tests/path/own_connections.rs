@@ -19,8 +19,7 @@ async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
 
 #[tokio::test]
 async fn the_only_replica_that_is_named_is_one_that_clients_can_use() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
     let mut direct = lab.direct().await;
     direct.send("INFO replication\r\n").await;
@@ -33,8 +32,7 @@ async fn the_only_replica_that_is_named_is_one_that_clients_can_use() {
             info.contains("connected_slaves:0") && !info.contains("slave0"),
             "{info}"
         );
-        client.send("ROLE\r\n").await;
-        client.expect("*3\r\n$6\r\nmaster\r\n:").await;
+        client.exchange("ROLE\r\n", "*3\r\n$6\r\nmaster\r\n:").await;
         client.line().await;
         client.expect("*0\r\n").await;
     }
@@ -48,12 +46,10 @@ async fn the_only_replica_that_is_named_is_one_that_clients_can_use() {
 
 #[tokio::test]
 async fn client_list_shows_clients() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
     let (mut client, mut other) = (lab.client().await, lab.client().await);
-    other.send("SUBSCRIBE c\r\n").await;
-    other.expect("*3\r\n").await;
+    other.exchange("SUBSCRIBE c\r\n", "*3\r\n").await;
     client.send("CLIENT SETNAME me\r\nCLIENT ID\r\n").await;
     client.expect("+OK\r\n:").await;
     client.line().await;
@@ -72,8 +68,7 @@ async fn client_list_shows_clients() {
 
 #[tokio::test]
 async fn the_slow_log_is_that_of_clients() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
     let mut client = lab.client().await;
     client
@@ -124,16 +119,14 @@ async fn the_slow_log_is_that_of_clients() {
 
 #[tokio::test]
 async fn who_has_subscribed_is_shown_no_more_than_others() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
     let mut client = lab.client().await;
     client.send("SUBSCRIBE c\r\nUNSUBSCRIBE c\r\n").await;
     client
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n")
         .await;
-    client.send("ROLE\r\n").await;
-    client.expect("*3\r\n$6\r\nmaster\r\n:").await;
+    client.exchange("ROLE\r\n", "*3\r\n$6\r\nmaster\r\n:").await;
     client.line().await;
     client.expect("*0\r\n").await;
     client.send("PING\r\nEXISTS k\r\nGET k\r\nPING x\r\n").await;

@@ -9,8 +9,7 @@ async fn two(lab: &Lab) -> (Client, Client) {
     lab.commit_ever();
     let (mut one, mut other) = (lab.client().await, lab.client().await);
     for client in [&mut one, &mut other] {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     (one, other)
 }
@@ -20,8 +19,7 @@ async fn a_pause_of_all_keeps_every_command_until_its_end() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two(&lab).await;
     let begun = lab.env.now();
-    one.send("CLIENT PAUSE 600\r\nGET k\r\n").await;
-    one.expect("+OK\r\n").await;
+    one.exchange("CLIENT PAUSE 600\r\nGET k\r\n", "+OK\r\n").await;
     other.send("PING\r\nSET k v\r\n").await;
     // As in Redis, a new client waits too, even if it sends CLIENT UNPAUSE.
     let mut third = lab.client().await;
@@ -68,8 +66,7 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
         waiting.push((client, command));
     }
     // A transaction that writes is not executed either, no matter when it began.
-    other.send("MULTI\r\nGET k\r\n").await;
-    other.expect("+OK\r\n+QUEUED\r\n").await;
+    other.exchange("MULTI\r\nGET k\r\n", "+OK\r\n+QUEUED\r\n").await;
     other.send("DEL k\r\nEXEC\r\n").await;
     for (client, _) in &mut waiting {
         client.expect_silence().await;
@@ -77,8 +74,7 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
     other.expect_silence().await;
     watching.expect_silence().await;
     let mut last = lab.client().await;
-    last.send("CLIENT UNPAUSE\r\n").await;
-    last.expect("+OK\r\n").await;
+    last.exchange("CLIENT UNPAUSE\r\n", "+OK\r\n").await;
     for (client, command) in &mut waiting {
         let answer = client.line().await;
         assert!(!answer.is_empty(), "{command}");
@@ -94,14 +90,11 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
 async fn a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two(&lab).await;
-    other.send("MULTI\r\nSET k v\r\n").await;
-    other.expect("+OK\r\n+QUEUED\r\n").await;
+    other.exchange("MULTI\r\nSET k v\r\n", "+OK\r\n+QUEUED\r\n").await;
     one.send("CLIENT PAUSE 60000 WRITE\r\nPING\r\n").await;
     one.expect("+OK\r\n+PONG\r\n").await;
-    other.send("EXEC\r\n").await;
-    other.expect_silence().await;
-    one.send("CLIENT UNPAUSE\r\n").await;
-    one.expect("+OK\r\n").await;
+    other.send_unanswered("EXEC\r\n").await;
+    one.exchange("CLIENT UNPAUSE\r\n", "+OK\r\n").await;
     other.expect("*1\r\n+OK\r\n").await;
 }
 
@@ -110,12 +103,9 @@ async fn the_latest_end_and_the_stronger_kind_win() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two(&lab).await;
     let begun = lab.env.now();
-    one.send("CLIENT PAUSE 700 WRITE\r\n").await;
-    one.expect("+OK\r\n").await;
-    one.send("CLIENT PAUSE 50 ALL\r\n").await;
-    one.expect("+OK\r\n").await;
-    other.send("GET k\r\n").await;
-    other.expect("$-1\r\n").await;
+    one.exchange("CLIENT PAUSE 700 WRITE\r\n", "+OK\r\n").await;
+    one.exchange("CLIENT PAUSE 50 ALL\r\n", "+OK\r\n").await;
+    other.exchange("GET k\r\n", "$-1\r\n").await;
     assert!(lab.env.now().since(begun) >= Duration::from_millis(700));
 }
 
@@ -130,20 +120,16 @@ async fn who_waits_for_a_pause_is_not_past_the_deadline_and_a_session_that_ends_
     for kind in ["WRITE", "ALL"] {
         one.send(format!("CLIENT PAUSE 1000 {kind}\r\n")).await;
         one.expect("+OK\r\n").await;
-        other.send("INCR n\r\n").await;
-        other.expect_silence().await;
+        other.send_unanswered("INCR n\r\n").await;
         other.expect(":").await;
         other.line().await;
     }
-    one.send("CLIENT PAUSE 60000\r\n").await;
-    one.expect("+OK\r\n").await;
-    other.send("INCR n\r\n").await;
-    other.expect_silence().await;
+    one.exchange("CLIENT PAUSE 60000\r\n", "+OK\r\n").await;
+    other.send_unanswered("INCR n\r\n").await;
     lab.session.end(EndReason::Fenced("by the test".to_owned()));
     other.expect_end().await;
     let mut direct = lab.direct().await;
-    direct.send("GET n\r\n").await;
-    direct.expect("$1\r\n2\r\n").await;
+    direct.exchange("GET n\r\n", "$1\r\n2\r\n").await;
 }
 
 #[tokio::test]
@@ -152,23 +138,20 @@ async fn replies_of_what_was_executed_before_a_pause_leave_during_it() {
     let (mut one, mut other) = (lab.client().await, lab.client().await);
     lab.write(&mut other, "SET k v\r\n").await;
     other.expect_silence().await;
-    one.send("CLIENT PAUSE 60000\r\n").await;
-    one.expect_silence().await;
+    one.send_unanswered("CLIENT PAUSE 60000\r\n").await;
     lab.commit_all().await;
     other.expect("+OK\r\n").await;
     one.expect("+OK\r\n").await;
     // The server is not paused, so the proxy's own connections are not either.
     let mut direct = lab.direct().await;
-    direct.send("SET k w\r\n").await;
-    direct.expect("+OK\r\n").await;
+    direct.exchange("SET k w\r\n", "+OK\r\n").await;
 }
 
 #[tokio::test]
 async fn who_closes_while_it_waits_is_executed_all_the_same() {
     let lab = Lab::new().await;
     let (mut one, mut other) = two(&lab).await;
-    one.send("CLIENT PAUSE 400\r\n").await;
-    one.expect("+OK\r\n").await;
+    one.exchange("CLIENT PAUSE 400\r\n", "+OK\r\n").await;
     other.send("INCR n\r\nINCR n\r\n").await;
     other.conn.shutdown().await.unwrap();
     other.expect_silence().await;
@@ -204,15 +187,12 @@ async fn what_is_wrong_is_told_by_the_server_and_pauses_nothing() {
     one.expect("-ERR CLIENT PAUSE in a transaction, or with more")
         .await;
     one.line().await;
-    other.send("SET k v\r\n").await;
-    other.expect("+OK\r\n").await;
+    other.exchange("SET k v\r\n", "+OK\r\n").await;
     // This end is beyond the clock's range, so the pause lasts until CLIENT UNPAUSE.
     one.send("CLIENT PAUSE 9223372036854775807 WRITE\r\n").await;
     one.expect("+OK\r\n").await;
-    other.send("INCR n\r\n").await;
-    other.expect_silence().await;
-    one.send("CLIENT UNPAUSE\r\n").await;
-    one.expect("+OK\r\n").await;
+    other.send_unanswered("INCR n\r\n").await;
+    one.exchange("CLIENT UNPAUSE\r\n", "+OK\r\n").await;
     other.expect(":1\r\n").await;
 }
 
@@ -229,8 +209,7 @@ async fn who_may_not_pause_does_not() {
     one.expect("+OK\r\n-NOPERM ").await;
     one.line().await;
     one.expect("+PONG\r\n").await;
-    other.send("SET k v\r\n").await;
-    other.expect("+OK\r\n").await;
+    other.exchange("SET k v\r\n", "+OK\r\n").await;
     // A client with replies turned off can't pause either. Without a reply, the proxy can't learn whether it has the permission.
     other
         .send("CLIENT REPLY OFF\r\nCLIENT PAUSE 60000\r\nINCR n\r\nCLIENT REPLY ON\r\nGET n\r\n")

@@ -4,8 +4,7 @@ use crate::lab::{A_WHILE, Lab, Plan};
 
 #[tokio::test]
 async fn refusals_come_in_their_place_in_a_pipeline() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
         .send("INCR n\r\nREPLICAOF NO ONE\r\nINCR n\r\nCONFIG REWRITE\r\nINCR n\r\n")
@@ -23,13 +22,11 @@ async fn refusals_come_in_their_place_in_a_pipeline() {
 
 #[tokio::test]
 async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_error() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut direct, mut client) = (lab.direct().await, lab.client().await);
     // A dedicated connection's first reply waits until the proxy has read the server's command table.
     let mut first = lab.client().await;
-    first.send("SELECT 1\r\nINCR n\r\n").await;
-    first.expect("+OK\r\n:1\r\n").await;
+    first.exchange("SELECT 1\r\nINCR n\r\n", "+OK\r\n:1\r\n").await;
     for command in [
         "SLAVEOF x x x",
         "replicaof no",
@@ -68,8 +65,7 @@ async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_e
 
 #[tokio::test]
 async fn what_has_many_arguments_is_read_whole() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let harmless = "CONFIG SET maxmemory-samples 6 lfu-log-factor 11 hz 11 slowlog-max-len 100 \
                     list-max-listpack-size 5 set-max-intset-entries 100";
@@ -90,8 +86,7 @@ async fn what_has_many_arguments_is_read_whole() {
 
 #[tokio::test]
 async fn who_wants_an_rdb_file_is_told_how_to_get_one() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let address = lab.addr.clone();
     let (_, port) = address.rsplit_once(':').unwrap();
     let file = tempfile::tempdir().unwrap();
@@ -113,8 +108,7 @@ async fn who_wants_an_rdb_file_is_told_how_to_get_one() {
 
 #[tokio::test]
 async fn a_refused_command_aborts_a_transaction() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
         .send("MULTI\r\nSET k v\r\nSHUTDOWN\r\nEXEC\r\nGET k\r\n")
@@ -130,8 +124,7 @@ async fn a_refused_command_aborts_a_transaction() {
 
 #[tokio::test]
 async fn refusals_keep_silent_where_the_client_wants_no_replies() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
         .send(
@@ -145,11 +138,9 @@ async fn refusals_keep_silent_where_the_client_wants_no_replies() {
 
 #[tokio::test]
 async fn resp3_passes_and_is_refused_alike() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
-    client.send("HELLO 3\r\n").await;
-    client.expect("%7\r\n").await;
+    client.exchange("HELLO 3\r\n", "%7\r\n").await;
     while client.line().await != "modules" {}
     client.expect("*0\r\n").await;
     client
@@ -194,8 +185,7 @@ async fn protocol_errors_are_answered_as_the_server_itself_does_behind_what_is_h
 
 #[tokio::test]
 async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let value = "x".repeat(200_000);
     client
@@ -208,8 +198,7 @@ async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
         b":1\r\n-ERR Protocol error: invalid bulk length\r\n"
     );
     let mut client = lab.client().await;
-    client.send("EXISTS k\r\n").await;
-    client.expect(":0\r\n").await;
+    client.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
@@ -220,13 +209,11 @@ async fn one_client_too_many_is_told_so() {
     })
     .await;
     let mut client = lab.client().await;
-    client.send("PING\r\n").await;
-    client.expect("+PONG\r\n").await;
+    client.exchange("PING\r\n", "+PONG\r\n").await;
     let mut second = lab.client().await;
     assert_eq!(second.rest().await, b"-ERR max number of clients reached\r\n");
     drop(client);
     lab.env.sleep(A_WHILE).await;
     let mut third = lab.client().await;
-    third.send("PING\r\n").await;
-    third.expect("+PONG\r\n").await;
+    third.exchange("PING\r\n", "+PONG\r\n").await;
 }

@@ -11,8 +11,7 @@ async fn one_on_each_thread(lab: &Lab) -> [Client; 3] {
     lab.commit_ever();
     let mut clients = [lab.client().await, lab.client().await, lab.client().await];
     for client in &mut clients {
-        client.send("PING\r\n").await;
-        client.expect("+PONG\r\n").await;
+        client.exchange("PING\r\n", "+PONG\r\n").await;
     }
     clients
 }
@@ -35,10 +34,8 @@ async fn a_blocked_thread_delays_only_its_own_clients() {
     let [mut first, mut second, mut third] = one_on_each_thread(&lab).await;
     let blocked = block(&lab, 1).await;
     second.send("INCR n\r\n").await;
-    first.send("INCR n\r\n").await;
-    first.expect(":1\r\n").await;
-    third.send("INCR n\r\n").await;
-    third.expect(":2\r\n").await;
+    first.exchange("INCR n\r\n", ":1\r\n").await;
+    third.exchange("INCR n\r\n", ":2\r\n").await;
     drop(blocked);
     second.expect(":3\r\n").await;
 }
@@ -48,12 +45,10 @@ async fn a_pause_is_confirmed_only_when_every_thread_obeys_it() {
     let lab = Lab::with_threads().await;
     let [mut pausing, mut writer, _] = one_on_each_thread(&lab).await;
     let blocked = block(&lab, 1).await;
-    pausing.send("CLIENT PAUSE 600000 WRITE\r\n").await;
-    pausing.expect_silence().await;
+    pausing.send_unanswered("CLIENT PAUSE 600000 WRITE\r\n").await;
     drop(blocked);
     pausing.expect("+OK\r\n").await;
-    writer.send("SET k v\r\n").await;
-    writer.expect_silence().await;
+    writer.send_unanswered("SET k v\r\n").await;
     pausing.send("CLIENT UNPAUSE\r\n").await;
     writer.expect("+OK\r\n").await;
 }
@@ -65,8 +60,7 @@ async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation
     reader.send("HELLO 3\r\nCLIENT TRACKING on\r\nGET k\r\n").await;
     while reader.line().await != "_" {}
     let blocked = block(&lab, 1).await;
-    writer.send("SET k v\r\n").await;
-    writer.expect_silence().await;
+    writer.send_unanswered("SET k v\r\n").await;
     drop(blocked);
     writer.expect("+OK\r\n").await;
     let _blocked = block(&lab, 1).await;
@@ -88,8 +82,7 @@ async fn h11_a_script_is_refused_while_one_from_another_thread_runs() {
     while lab.env.timeout(Duration::from_secs(1), pongs(&mut direct)).await == Ok(true) {}
     short.send("EVAL return(1) 0\r\n").await;
     short.expect_busy().await;
-    killer.send("SCRIPT KILL\r\n").await;
-    killer.expect("+OK\r\n").await;
+    killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
 }
 
 async fn pongs(client: &mut Client) -> bool {

@@ -31,22 +31,19 @@ async fn h12_who_waits_for_more_replicas_than_there_are_waits_no_longer_than_it_
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     client.send("INCR n\r\nWAIT 3 300\r\nINCR n\r\n").await;
     client.expect(":1\r\n").await;
-    other.send("GET n\r\n").await;
-    other.expect("$1\r\n1\r\n").await;
+    other.exchange("GET n\r\n", "$1\r\n1\r\n").await;
     client.expect_silence().await;
     client.expect(":1\r\n:2\r\n").await;
     // Without a timeout, WAIT ends at the release deadline.
     let begun = lab.env.now();
-    client.send("WAIT 3 0\r\n").await;
-    client.expect(":1\r\n").await;
+    client.exchange("WAIT 3 0\r\n", ":1\r\n").await;
     let took = lab.env.now().since(begun);
     assert!(took >= Duration::from_secs(2) && took < SOON, "{took:?}");
 }
 
 #[tokio::test]
 async fn a_wait_within_a_transaction_is_answered_in_its_place() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
         .send("MULTI\r\nSET k v\r\nWAIT 1 0\r\nWAITAOF 0 1 0\r\nGET k\r\nEXEC\r\n")
@@ -61,8 +58,7 @@ async fn a_wait_within_a_transaction_is_answered_in_its_place() {
 
 #[tokio::test]
 async fn a_wait_that_is_wrong_is_told_so_by_the_server() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let mut client = lab.client().await;
     for (wrong, error) in [
         ("WAIT 1", "-ERR wrong number of arguments for 'wait' command\r\n"),
@@ -76,8 +72,7 @@ async fn a_wait_that_is_wrong_is_told_so_by_the_server() {
 
 #[tokio::test]
 async fn h11_a_client_may_end_anybody_but_the_proxy() {
-    let lab = Lab::new().await;
-    lab.commit_ever();
+    let lab = Lab::committing().await;
     let (mut client, mut other, mut third) = (lab.client().await, lab.client().await, lab.client().await);
     client.send("CLIENT ID\r\n").await;
     let id: u64 = client.line().await[1..].parse().unwrap();
@@ -112,8 +107,7 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
     other.send(format!("CLIENT KILL ID {id}\r\n")).await;
     other.expect(":1\r\n").await;
     client.expect_end().await;
-    other.send("CLIENT KILL TYPE pubsub\r\n").await;
-    other.expect(":1\r\n").await;
+    other.exchange("CLIENT KILL TYPE pubsub\r\n", ":1\r\n").await;
     third.expect_end().await;
 
     // The server itself answers for unknown targets and malformed commands.

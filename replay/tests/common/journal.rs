@@ -87,6 +87,14 @@ pub struct FakeJournal {
 }
 
 impl FakeJournal {
+    /// Creates a journal with the node `journal-1`, and promotes a writer: the replid changes from `a…` to `b…`.
+    pub async fn promoted() -> (Self, FakeNode) {
+        let journal = FakeJournal::new('a');
+        let node = journal.node("journal-1", None).await;
+        journal.promote('b');
+        (journal, node)
+    }
+
     /// Creates an empty journal whose first replid repeats `digit`.
     pub fn new(digit: char) -> Self {
         let state = State {

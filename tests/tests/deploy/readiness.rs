@@ -61,12 +61,7 @@ async fn a_node_that_stops_hands_its_leadership_over() {
 
 #[tokio::test]
 async fn a_standby_has_caught_up_only_while_it_could_take_over() {
-    let cluster = DevCluster::start(Options {
-        cells: 2,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().cells(2).replicas(0)).await;
     run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     let writer = cluster.journal().describe(SOON).await.unwrap().writer;
     let is_first = writer.holder_address == Some(cluster.component("proxy-1").address);

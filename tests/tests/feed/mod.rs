@@ -7,7 +7,9 @@
 )]
 
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{DevCluster, Dice, Program, Server, connect, differences, eventually};
+use redoubt_tests::{
+    DevCluster, Dice, Program, Server, connect, differences, ensure, eventually, exec, query,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -63,10 +65,10 @@ impl Feed {
             assert!(content, "{args:?}: {log}");
         }
         let mut target = self.server.connect().await;
-        let position: Option<String> = redis::cmd("GET").arg(KEY).query_async(&mut target).await.unwrap();
+        let position: Option<String> = query(&mut target, ("GET", KEY)).await;
         let position = position.expect("a position");
         assert!(position.contains(" stage=let-go "), "{position}");
-        let deleted: u64 = redis::cmd("DEL").arg(KEY).query_async(&mut target).await.unwrap();
+        let deleted: u64 = query(&mut target, ("DEL", KEY)).await;
         assert_eq!(deleted, 1);
         let mut master = connect(cluster.port("master-1")).await;
         let found = differences(&mut master, &mut target).await.unwrap();
@@ -239,36 +241,33 @@ pub(crate) async fn write(
 pub(crate) async fn let_short_times_end(conn: &mut MultiplexedConnection) {
     tokio::time::sleep(Duration::from_millis(300)).await;
     for db in 0..4 {
-        redis::cmd("SELECT").arg(db).exec_async(conn).await.unwrap();
-        let keys: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query_async(conn).await.unwrap();
+        exec(conn, ("SELECT", db)).await;
+        let keys: Vec<Vec<u8>> = query(conn, ("KEYS", "*")).await;
         for key in keys {
-            redis::cmd("TTL").arg(&key).exec_async(conn).await.unwrap();
+            exec(conn, ("TTL", &key)).await;
             fields_end(conn, &key).await;
         }
     }
-    redis::cmd("SELECT").arg(0).exec_async(conn).await.unwrap();
+    exec(conn, ("SELECT", 0)).await;
 }
 
 /// Waits until the server has removed a hash's expired fields. Until then, HLEN counts them but HKEYS hides them.
 async fn fields_end(conn: &mut MultiplexedConnection, key: &[u8]) {
-    let kind: String = redis::cmd("TYPE").arg(key).query_async(conn).await.unwrap();
+    let kind: String = query(conn, ("TYPE", key)).await;
     if kind != "hash" {
         return;
     }
     eventually(
         "fields that are over are dropped",
         Duration::from_secs(20),
-        || {
+        || async {
             let mut conn = conn.clone();
-            async move {
-                let counted: usize = redis::cmd("HLEN").arg(key).query_async(&mut conn).await.unwrap();
-                let shown: Vec<Vec<u8>> = redis::cmd("HKEYS").arg(key).query_async(&mut conn).await.unwrap();
-                if counted == shown.len() {
-                    Ok(())
-                } else {
-                    Err(format!("{counted} counted, {} shown", shown.len()))
-                }
-            }
+            let counted: usize = query(&mut conn, ("HLEN", key)).await;
+            let shown: Vec<Vec<u8>> = query(&mut conn, ("HKEYS", key)).await;
+            ensure(
+                counted == shown.len(),
+                format!("{counted} counted, {} shown", shown.len()),
+            )
         },
     )
     .await;
@@ -278,11 +277,11 @@ async fn fields_end(conn: &mut MultiplexedConnection, key: &[u8]) {
 pub(crate) async fn field_times(conn: &mut MultiplexedConnection) -> Vec<(i64, String, Vec<(Vec<u8>, i64)>)> {
     let mut found = Vec::new();
     for db in 0..4 {
-        redis::cmd("SELECT").arg(db).exec_async(conn).await.unwrap();
-        let mut keys: Vec<String> = redis::cmd("KEYS").arg("h*").query_async(conn).await.unwrap();
+        exec(conn, ("SELECT", db)).await;
+        let mut keys: Vec<String> = query(conn, ("KEYS", "h*")).await;
         keys.sort_unstable();
         for key in keys {
-            let mut fields: Vec<Vec<u8>> = redis::cmd("HKEYS").arg(&key).query_async(conn).await.unwrap();
+            let mut fields: Vec<Vec<u8>> = query(conn, ("HKEYS", &key)).await;
             fields.sort_unstable();
             let mut ask = redis::cmd("HPEXPIRETIME");
             ask.arg(&key).arg("FIELDS").arg(fields.len()).arg(&fields);
@@ -290,6 +289,6 @@ pub(crate) async fn field_times(conn: &mut MultiplexedConnection) -> Vec<(i64, S
             found.push((db, key, fields.into_iter().zip(times).collect()));
         }
     }
-    redis::cmd("SELECT").arg(0).exec_async(conn).await.unwrap();
+    exec(conn, ("SELECT", 0)).await;
     found
 }

@@ -4,6 +4,7 @@ use bytes::{Buf, BytesMut};
 use redoubt_resp::info::parse_replication;
 use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
 use redoubt_resp::stream::encode_command;
+use redoubt_tests::ensure;
 use redoubt_types::{Offset, ReplId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -154,11 +155,7 @@ impl Stream {
         let length = usize::try_from(end.since(self.from).expect("further on")).expect("it fits");
         redoubt_tests::eventually("the end of the stream", SOON, || {
             let have = self.bytes.lock().unwrap().len();
-            std::future::ready(if have >= length {
-                Ok(())
-            } else {
-                Err(format!("{have} of {length} bytes"))
-            })
+            std::future::ready(ensure(have >= length, format!("{have} of {length} bytes")))
         })
         .await;
         self.bytes.lock().unwrap()[..length].to_vec()

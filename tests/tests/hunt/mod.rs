@@ -31,8 +31,8 @@ mod wire;
 use board::Board;
 use chaos::Chaos;
 use clients::Client;
-use redoubt_tests::Dice;
 use redoubt_tests::{DevCluster, Options, eventually};
+use redoubt_tests::{Dice, ensure};
 use shapes::Shape;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -209,11 +209,10 @@ async fn progress(board: &Board, clients: &[JoinHandle<()>], more: u64) {
         );
         let [reads, writes] = now();
         let on = reads >= from[0] + more && writes >= from[1] + 300;
-        std::future::ready(if on {
-            Ok(())
-        } else {
-            Err(format!("{reads} reads and {writes} writes after {from:?}"))
-        })
+        std::future::ready(ensure(
+            on,
+            format!("{reads} reads and {writes} writes after {from:?}"),
+        ))
     })
     .await;
 }

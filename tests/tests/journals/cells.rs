@@ -1,7 +1,7 @@
 //! Cells of several journals share hosts, and a client of one never reaches the master of another.
 
 use super::{SMALL, SOON};
-use redoubt_tests::{Cell, NodeSet, Raw, eventually};
+use redoubt_tests::{Cell, NodeSet, Raw, ensure, eventually};
 use redoubt_types::HolderId;
 
 #[tokio::test]
@@ -32,9 +32,7 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
             // Without renewals, the standby would not even connect.
             writer.renew(grant.epoch, holder, SOON).await.unwrap();
             let log = stranger.proxy.log();
-            log.contains("clients can't be passed on to dead")
-                .then_some(())
-                .ok_or(log)
+            ensure(log.contains("clients can't be passed on to dead"), log)
         })
         .await;
     }

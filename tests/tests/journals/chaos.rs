@@ -3,7 +3,9 @@
 use super::load::{Load, Pace};
 use super::{SOON, names};
 use futures_util::future::join_all;
-use redoubt_tests::{Cell, Dice, NodeSet, Program, Server, Tokens, eventually, redoubt, wait_equal};
+use redoubt_tests::{
+    Cell, Dice, NodeSet, Program, Server, Tokens, ensure, eventually, query, redoubt, wait_equal,
+};
 use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -80,9 +82,7 @@ impl CellLoad {
         eventually("a level replica", SOON, || async {
             let mut replica = self.replica.connect().await;
             let offset = redoubt_tests::info_field(&mut replica, "replication", "master_repl_offset").await;
-            (offset.parse::<u64>().unwrap() >= tail)
-                .then_some(())
-                .ok_or(offset)
+            ensure(offset.parse::<u64>().unwrap() >= tail, offset)
         })
         .await;
         nodes
@@ -118,11 +118,7 @@ impl CellLoad {
             assert_eq!(code, 0, "{journal} on node {node}: {out}{err}");
             let mut rebuilt = server.connect().await;
             outcome.assert_kept_by(&mut rebuilt).await;
-            let keys: Vec<String> = redis::cmd("KEYS")
-                .arg("*")
-                .query_async(&mut rebuilt)
-                .await
-                .unwrap();
+            let keys: Vec<String> = query(&mut rebuilt, ("KEYS", "*")).await;
             let is_own = |key: &String| key.split(':').nth(1) == Some(journal);
             assert!(keys.iter().all(is_own), "{journal} holds foreign keys: {keys:?}");
             wait_equal(&mut rebuilt, &mut self.replica.connect().await).await;
@@ -241,9 +237,7 @@ impl Trial {
                 .iter()
                 .filter_map(|l| l.copy.as_ref()?.leader.as_ref())
                 .count();
-            (joined >= done)
-                .then_some(())
-                .ok_or_else(|| format!("{listed:?}"))
+            ensure(joined >= done, format!("{listed:?}"))
         })
         .await;
         self.dice.pause(0, 200).await;

@@ -3,7 +3,7 @@
 use super::load::{Load, Pace, append, new_writer};
 use super::{SMALL, SOON, names};
 use futures_util::future::join_all;
-use redoubt_tests::{NodeSet, Scrape, Usage, eventually};
+use redoubt_tests::{NodeSet, Scrape, Usage, ensure, eventually};
 use std::time::Duration;
 
 /// Many election timeouts. A journal that mistook idleness for a dead leader would hold an election in this time.
@@ -74,11 +74,10 @@ async fn leaders_leave_a_slow_disk_and_return_when_it_is_well() {
     nodes.set_slow_disk(Some(1));
     eventually("no leader on the slow disk", SOON, || async {
         let leaders = nodes.leaders().await?;
-        leaders
-            .values()
-            .all(|(node, _)| *node != 1)
-            .then_some(())
-            .ok_or(format!("{leaders:?}"))
+        ensure(
+            leaders.values().all(|(node, _)| *node != 1),
+            format!("{leaders:?}"),
+        )
     })
     .await;
     join_all(loads.iter().map(Load::progress)).await;
@@ -110,11 +109,10 @@ async fn idle_journals_hold_no_threads_and_no_open_files() {
         let is_level = |(now, before): (&Usage, &Usage)| {
             now.threads <= before.threads + more_threads && now.open_files <= before.open_files + more_files
         };
-        now.iter()
-            .zip(&before)
-            .all(is_level)
-            .then_some(())
-            .ok_or(format!("{before:?} became {now:?}"))
+        ensure(
+            now.iter().zip(&before).all(is_level),
+            format!("{before:?} became {now:?}"),
+        )
     })
     .await;
 

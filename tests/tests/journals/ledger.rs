@@ -5,6 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::stream::encode_command;
+use redoubt_tests::ensure;
 
 pub(super) fn payload(journal: &str, sequence: u64, padding_bytes: usize) -> Bytes {
     let value = format!("{journal}#{sequence}#{}", "x".repeat(padding_bytes));
@@ -44,10 +45,7 @@ impl Ledger {
         if let Some(lost) = self.acknowledged.iter().find(|n| held.binary_search(n).is_err()) {
             return Err(Violation::Lost(*lost));
         }
-        stream
-            .starts_with(&self.seen)
-            .then_some(())
-            .ok_or(Violation::SeenAndLost)
+        ensure(stream.starts_with(&self.seen), Violation::SeenAndLost)
     }
 }
 

@@ -4,7 +4,7 @@ use super::SOON;
 use super::ledger::{Ledger, payload};
 use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
 use redoubt_env::Env;
-use redoubt_tests::{NodeSet, eventually, served};
+use redoubt_tests::{NodeSet, ensure, eventually, served};
 use redoubt_types::{HolderId, Offset, RunId, WallTime};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -82,9 +82,10 @@ impl Load {
             self.assert_runs();
             let now = counts();
             let has_moved = now.0 > before.0 + BURST as usize && now.1 > before.1;
-            has_moved
-                .then_some(())
-                .ok_or_else(|| format!("writes and bytes read went from {before:?} to {now:?}"))
+            ensure(
+                has_moved,
+                format!("writes and bytes read went from {before:?} to {now:?}"),
+            )
         })
         .await;
     }

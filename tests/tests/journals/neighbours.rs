@@ -3,7 +3,7 @@
 use super::load::{Load, Pace};
 use super::{SMALL, SOON};
 use redoubt_proto::v1::{self, journal_client::JournalClient, tail_response::Event};
-use redoubt_tests::{Cell, NodeSet, Tokens, eventually, flip, place_in, redoubt};
+use redoubt_tests::{Cell, NodeSet, Tokens, ensure, eventually, flip, place_in, redoubt, tail_of};
 use redoubt_types::Quota;
 use std::time::{Duration, Instant};
 use tonic::Streaming;
@@ -28,14 +28,7 @@ impl Bystander {
     /// Asserts that new writes are acknowledged, and that every node delivers them on its original stream.
     async fn assert_undisturbed(&mut self, nodes: &NodeSet) {
         self.load.progress().await;
-        let end = nodes
-            .client(BYSTANDER)
-            .describe(SOON)
-            .await
-            .unwrap()
-            .position
-            .tail
-            .get();
+        let end = tail_of(&nodes.client(BYSTANDER), SOON).await.get();
         for (node, tail) in self.tails.iter_mut().enumerate() {
             let read = async {
                 loop {
@@ -181,9 +174,10 @@ async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
     nodes.start_node(1);
     eventually("a copy in trouble", SOON, || async {
         let listed = nodes.listed(1, "closed").await?;
-        (listed.copy.is_none() && listed.trouble.contains("identity"))
-            .then_some(())
-            .ok_or(format!("{listed:?}"))
+        ensure(
+            listed.copy.is_none() && listed.trouble.contains("identity"),
+            format!("{listed:?}"),
+        )
     })
     .await;
     let mut bystander = Bystander::start(&nodes).await;
@@ -202,9 +196,7 @@ async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
         let client = nodes.client_at(1, journal);
         eventually("sealed editlogs", SOON, || async {
             let tail = nodes.listed(1, journal).await?.copy.map_or(0, |copy| copy.tail);
-            (tail > 200_000)
-                .then_some(())
-                .ok_or(format!("the tail is {tail}"))
+            ensure(tail > 200_000, format!("the tail is {tail}"))
         })
         .await;
         let (file, at) = place_in(

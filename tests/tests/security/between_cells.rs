@@ -18,13 +18,7 @@ async fn ask(net: &dyn Net, address: &str, request: &str) -> io::Result<String> 
 
 #[tokio::test]
 async fn clients_are_passed_on_over_tls_and_only_by_cells() {
-    let cluster = DevCluster::start(Options {
-        tls: true,
-        cells: 2,
-        replicas: 0,
-        ..Options::default()
-    })
-    .await;
+    let cluster = DevCluster::start(Options::default().tls(true).cells(2).replicas(0)).await;
     let hosts = ["127.0.0.2", "127.0.0.3"];
     let wanted = ["--cell", hosts[0], "--cell", hosts[1], "--reader", "reporting"];
     certs(&cluster.dir.join("tls"), &wanted).await;

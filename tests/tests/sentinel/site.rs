@@ -1,6 +1,6 @@
 //! Two cells on two loopback addresses. They use the same ports, as cells on two hosts do.
 
-use redoubt_tests::{Authority, NodeSet, Program, REDIS_SERVER, eventually, free_port};
+use redoubt_tests::{Authority, NodeSet, Program, REDIS_SERVER, ensure, eventually, free_port};
 use std::path::Path;
 use std::process::Stdio;
 use tokio::process::{Child, Command};
@@ -97,11 +97,7 @@ impl Site {
         let journal = site.nodes.client("default");
         eventually("a cell that serves", SILENCE, || async {
             let described = journal.describe(SILENCE).await.map_err(|e| e.to_string())?;
-            described
-                .writer
-                .serves()
-                .then_some(())
-                .ok_or("none does".to_owned())
+            ensure(described.writer.serves(), "none does".to_owned())
         })
         .await;
         site

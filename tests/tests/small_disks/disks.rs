@@ -32,10 +32,7 @@ pub(super) fn is_given_disks() -> bool {
 fn mount_namespace(keep: &Path) -> Command {
     let tried = keep.join("tried");
     std::fs::create_dir(&tried).unwrap();
-    let (image, tried) = (
-        keep.join("tried.img"),
-        tried.to_string_lossy().into_owned(),
-    );
+    let (image, tried) = (keep.join("tried.img"), tried.to_string_lossy().into_owned());
     let ext4 = format!(
         "truncate -s 16M {0} && mkfs.ext4 -q -F {0} && mount -o loop {0} {tried}",
         image.display()

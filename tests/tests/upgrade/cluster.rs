@@ -4,7 +4,7 @@
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
-use redoubt_tests::{Program, Server, eventually, free_address, free_port};
+use redoubt_tests::{Program, Server, eventually, free_address, free_port, try_query};
 use redoubt_types::JournalName;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -219,10 +219,7 @@ impl Cluster {
                 // A promotion closes this connection.
                 let asked = async {
                     let mut conn = redoubt_tests::try_connect(server.port).await?;
-                    redis::cmd("INFO")
-                        .arg("replication")
-                        .query_async::<String>(&mut conn)
-                        .await
+                    try_query::<String>(&mut conn, ("INFO", "replication")).await
                 };
                 let info = asked.await.map_err(|e| e.to_string())?;
                 if info.contains("master_link_status:down") {

@@ -1,8 +1,8 @@
 //! Formats the results of the comparison with stock Redis.
 
-use crate::targets::{Kind, markdown};
 use crate::cpu;
 use crate::load::{Load, Run, Test, ms};
+use crate::targets::{Kind, markdown};
 use std::collections::BTreeMap;
 
 /// One load, and the median round of each system.
@@ -107,7 +107,9 @@ pub(crate) fn wrong(system: Kind, load: Load, run: &Run) -> Result<(), String> {
         return Ok(());
     };
     let (system, load, wrong) = (system.name(), load.name(), run.wrong);
-    Err(format!("{system}: {load}: {wrong} clients had wrong answers, such as {first}"))
+    Err(format!(
+        "{system}: {load}: {wrong} clients had wrong answers, such as {first}"
+    ))
 }
 
 /// Formats `this` as a multiple of `other`.
@@ -117,14 +119,6 @@ fn times(this: f64, other: f64) -> String {
     } else {
         String::new()
     }
-}
-
-/// Returns an empty Markdown table.
-pub(crate) fn markdown<'a>(header: impl IntoIterator<Item = &'a str>) -> Table {
-    let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN);
-    table.set_header(header);
-    table
 }
 
 #[cfg(test)]
@@ -161,7 +155,8 @@ mod tests {
 
     #[test]
     fn redoubt_is_compared_with_the_median_rounds_of_the_others() {
-        let twemproxy = [(1, 1), (200, 100), (900, 900)].map(|(operations, us)| measured(operations, us, &[]));
+        let twemproxy =
+            [(1, 1), (200, 100), (900, 900)].map(|(operations, us)| measured(operations, us, &[]));
         let all = [
             (Kind::Stock, measured(1000, 10, &[("server", 4.0)])),
             (Kind::Twemproxy, median(twemproxy.into(), Run::per_second)),
@@ -183,6 +178,9 @@ mod tests {
         assert_eq!(wrong(Kind::Stock, LOAD, &run), Ok(()));
         run.wrong = 3;
         run.first_wrong = Some("-ERR".to_owned());
-        assert!(wrong(Kind::Stock, LOAD, &run).is_err_and(|told| told.contains("3 clients") && told.contains("-ERR")));
+        assert!(
+            wrong(Kind::Stock, LOAD, &run)
+                .is_err_and(|told| told.contains("3 clients") && told.contains("-ERR"))
+        );
     }
 }

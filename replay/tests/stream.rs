@@ -172,7 +172,7 @@ async fn many_replicas_are_served_and_one_that_goes_away_is_forgotten() {
 
 #[tokio::test]
 async fn idle_connections_are_bounded_in_number_and_time() {
-    let (journal, node) = FakeJournal::promoted().await;
+    let (_journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let connect = async || TcpStream::connect(&replay.address).await.unwrap();
     let closed_within = async |conn: &mut TcpStream, d| {

@@ -1,10 +1,10 @@
 //! Runs journal nodes as processes, and appends to them.
 
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::journal_client::JournalClient;
-use redoubt_tests::{Program, redoubt};
+use redoubt_tests::{Program, client_config, redoubt};
 use redoubt_types::{Chain, HolderId, JournalName, payload_crc};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -86,12 +86,7 @@ impl Nodes {
 
     /// Returns a client of the cluster.
     pub(crate) fn client(&self) -> Client {
-        let config = ClientConfig {
-            endpoints: self.endpoints(),
-            journal: JournalName::default(),
-            cluster: None,
-        };
-        Client::new(Env::real(), config)
+        Client::new(Env::real(), client_config(self.endpoints(), "default"))
     }
 
     /// Acquires a new epoch and returns a writer at the tail.

@@ -10,11 +10,7 @@ const SOON: Duration = Duration::from_secs(5);
 async fn h06_all_nodes_persist_the_identical_membership_and_a_second_call_changes_nothing() {
     let fake = Fake::empty(3).await;
     let cluster = fake.client().bootstrap(SOON).await.unwrap();
-    let seeds: Vec<_> = fake
-        .nodes
-        .iter()
-        .map(|n| n.disk().seed.clone().unwrap())
-        .collect();
+    let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
     assert!(seeds.iter().all(|s| *s == seeds[0]));
     assert_eq!(seeds[0].cluster_id, cluster.to_string());
     assert_eq!(
@@ -50,11 +46,7 @@ async fn h06_a_bootstrap_cut_midway_is_completed_by_the_next() {
         first,
         "never a second cluster"
     );
-    let seeds: Vec<_> = fake
-        .nodes
-        .iter()
-        .map(|n| n.disk().seed.clone().unwrap())
-        .collect();
+    let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
     assert!(seeds.iter().all(|s| *s == seeds[0]));
 }
 
@@ -87,11 +79,7 @@ async fn h06_of_two_who_bootstrap_at_once_one_mints_and_both_agree() {
         let (a, b) = (fake.client(), fake.client());
         let (a, b) = futures_util::join!(a.bootstrap(SOON), b.bootstrap(SOON));
         assert_eq!(a.unwrap(), b.unwrap());
-        let seeds: Vec<_> = fake
-            .nodes
-            .iter()
-            .map(|n| n.disk().seed.clone().unwrap())
-            .collect();
+        let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
         assert!(seeds.iter().all(|s| *s == seeds[0]));
     }
 }

@@ -13,10 +13,10 @@ mod world;
 use crate::lab::{Event, HOSTS, Lab, PATIENCE, setting};
 use address::Delays;
 use load::Load;
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_store::Reader;
-use redoubt_tests::{Dice, eventually};
+use redoubt_tests::{Dice, client_config, eventually};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use world::{NODES, World};
@@ -106,11 +106,7 @@ async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
 
 /// A task that the operator's store holds, and that has no event yet.
 async fn open_task() -> Result<Option<String>, String> {
-    let config = ClientConfig {
-        endpoints: NODES.map(|(_, host)| host.at(7100)).into(),
-        journal: Default::default(),
-        cluster: None,
-    };
+    let config = client_config(NODES.map(|(_, host)| host.at(7100)).into(), "default");
     let env = Env::real();
     let mut store = Reader::new(&env, &Client::new(env.clone(), config));
     let entries = store.read(PATIENCE).await.map_err(|error| error.to_string())?;

@@ -1,7 +1,7 @@
 //! A server with its proxy and replay, on one journal of a [`NodeSet`].
 
 use crate::program::{kill, scratch_servers};
-use crate::{NodeSet, Program, Server, eventually, free_port, try_connect, try_exec};
+use crate::{NodeSet, Program, Server, eventually, free_port, try_connect, try_exec, words_of};
 use rustix::process::Signal;
 use std::time::Duration;
 
@@ -31,14 +31,8 @@ impl Cell {
         let (port, replay_port, endpoints) = (free_port(), free_port(), nodes.endpoints());
         let start = |program: &str, journal: &str, port: u16, more: &[&str]| {
             let listen = format!("127.0.0.1:{port}");
-            let args = [
-                "--endpoints",
-                &endpoints,
-                "--journal",
-                journal,
-                "--listen",
-                &listen,
-            ];
+            let args = format!("--endpoints {endpoints} --journal {journal} --listen {listen}");
+            let args = words_of(&args);
             let log = dir.path().join(format!("{journal}-{program}.log"));
             Program::start(program, &[&args, more].concat(), &log)
         };

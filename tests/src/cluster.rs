@@ -1,11 +1,11 @@
 //! Runs a whole cluster under `redoubt dev up`.
 
-use crate::ensure;
 use crate::program::{binary, kill, scratch_servers};
-use redoubt_client::{Client, ClientConfig};
+use crate::{client_config, ensure, succeeded};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
-use redoubt_types::{Epoch, JournalName};
+use redoubt_types::Epoch;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -249,11 +249,7 @@ impl DevCluster {
 
     /// Returns a new client of the journal.
     pub fn journal(&self) -> Client {
-        let config = ClientConfig {
-            endpoints: self.endpoints(),
-            journal: JournalName::default(),
-            cluster: None,
-        };
+        let config = client_config(self.endpoints(), "default");
         let env = match self.options.tls {
             true => self
                 .certificate("admin")
@@ -348,6 +344,12 @@ impl DevCluster {
         crate::program::redoubt_in(&self.options.env, args).await
     }
 
+    /// Like [`DevCluster::redoubt`], and adds the cluster's `--endpoints`.
+    pub async fn admin(&self, args: &[&str]) -> (i32, String, String) {
+        let endpoints = self.endpoints().join(",");
+        self.redoubt(&[args, &["--endpoints", &endpoints]].concat()).await
+    }
+
     /// Compacts the journal into a new base.
     ///
     /// # Panics
@@ -355,8 +357,7 @@ impl DevCluster {
     pub async fn fold(&self) {
         let endpoints = self.endpoints().join(",");
         let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
-        let (code, out, err) = self.redoubt(&compact).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(self.redoubt(&compact).await);
     }
 
     /// Runs `redoubt dev start` or `redoubt dev stop` for a component.
@@ -384,8 +385,7 @@ impl DevCluster {
         .await;
         let endpoints = self.endpoints().join(",");
         let replace = ["member", "replace", "--endpoints", &endpoints, name, &address];
-        let (code, out, err) = self.redoubt(&replace).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(self.redoubt(&replace).await);
     }
 
     /// Runs `redoubt rebuild` into an empty server.

@@ -1,9 +1,9 @@
 //! Reads the journal's bytes, and writes to it without a proxy.
 
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client, Session, TailEvent, WriterError};
+use redoubt_client::{AppendStart, Client, ClientConfig, Session, TailEvent, WriterError};
 use redoubt_resp::stream::{StreamScanner, encode_command};
-use redoubt_types::{HolderId, LineageStep, Offset, ReplId, RunId, WallTime};
+use redoubt_types::{HolderId, JournalName, LineageStep, Offset, ReplId, RunId, WallTime};
 use std::time::Duration;
 
 /// How long one operation on the journal may take.
@@ -94,7 +94,16 @@ pub async fn take_over_and_write(journal: &Client, key: &[u8], value: &[u8]) {
 ///
 /// # Panics
 /// When the journal does not respond `within` the timeout.
-pub async fn tail_of(journal: &Client, within: Duration) -> redoubt_types::Offset {
+pub async fn tail_of(journal: &Client, within: Duration) -> Offset {
     let described = journal.describe(within).await;
     described.expect("the journal answers").position.tail
+}
+
+/// Returns the settings for a client of `journal` at `endpoints`. The client accepts any cluster id.
+pub fn client_config(endpoints: Vec<String>, journal: &str) -> ClientConfig {
+    ClientConfig {
+        endpoints,
+        journal: JournalName::parse(journal).expect("a journal's name"),
+        cluster: None,
+    }
 }

@@ -1,7 +1,7 @@
 //! Three journal nodes that carry many journals. No supervisor restarts them: the test does.
 
-use crate::{Program, eventually, free_address, free_base, redoubt};
-use redoubt_client::{Client, ClientConfig};
+use crate::{Program, client_config, eventually, free_address, free_base, redoubt};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_proto::v1::{self, catalog_client::CatalogClient};
 use redoubt_types::{JournalName, Quota};
@@ -323,10 +323,5 @@ fn parse(journal: &str) -> JournalName {
 }
 
 fn client(endpoints: &[String], journal: &str) -> Client {
-    let config = ClientConfig {
-        endpoints: endpoints.to_vec(),
-        journal: parse(journal),
-        cluster: None,
-    };
-    Client::new(Env::real(), config)
+    Client::new(Env::real(), client_config(endpoints.to_vec(), journal))
 }

@@ -78,6 +78,21 @@ pub async fn redoubt(args: &[&str]) -> (i32, String, String) {
     redoubt_in(&[], args).await
 }
 
+/// Returns the stdout of a run of [`redoubt`].
+///
+/// # Panics
+/// When the exit code is not 0.
+#[track_caller]
+pub fn succeeded((code, out, err): (i32, String, String)) -> String {
+    assert_eq!(code, 0, "{out}{err}");
+    out
+}
+
+/// Splits a command line at its spaces. No argument may be empty or contain a space.
+pub fn words_of(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
 /// Like [`redoubt`], with extra environment variables.
 pub async fn redoubt_in(env: &[(&'static str, String)], args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(binary("redoubt"));

@@ -4,7 +4,9 @@ use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
-use redoubt_tests::{DevCluster, NodeSet, Options, Program, connect, eventually, redoubt_in, run};
+use redoubt_tests::{
+    DevCluster, NodeSet, Options, Program, client_config, connect, eventually, redoubt_in, run,
+};
 use redoubt_types::{HolderId, JournalName, Offset};
 use serde_json::Value;
 use std::path::Path;
@@ -139,11 +141,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
 
     // An admin's program can't write the operator's state without a record.
     says(&admin, &endpoints, "journal create operator", 0).await;
-    let config = ClientConfig {
-        endpoints: endpoints.split(',').map(str::to_owned).collect(),
-        journal: JournalName::parse("operator").unwrap(),
-        cluster: None,
-    };
+    let config = client_config(endpoints.split(',').map(str::to_owned).collect(), "operator");
     let program = Client::new(admin.towards_nodes(&Env::real()).unwrap(), config);
     let (holder, lease) = (HolderId::new(1).unwrap(), Duration::from_secs(2));
     program.acquire(holder, "program", lease, SOON).await.unwrap();

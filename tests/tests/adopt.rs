@@ -1,11 +1,12 @@
 //! A new journal adopts a running Redis server that keeps serving. The data can later be exported to a plain Redis again.
 
 use redis::aio::MultiplexedConnection;
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    Program, REDIS_SERVER, Scrape, Server, Tokens, assert_catches, connect, ensure, eventually, free_address,
-    held, query, redoubt, run, stock, summary, try_connect, write_all_types,
+    Program, REDIS_SERVER, Scrape, Server, Tokens, assert_catches, client_config, connect, ensure,
+    eventually, free_address, held, query, redoubt, run, stock, succeeded, summary, try_connect, words_of,
+    write_all_types,
 };
 use redoubt_types::Offset;
 use std::path::Path;
@@ -49,17 +50,10 @@ impl Journal {
             ));
         }
         let (endpoints, replay) = (addresses.join(","), free_address());
-        let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &endpoints]).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         let folds = dir.path().to_string_lossy().into_owned();
-        let args = [
-            "--listen",
-            &replay,
-            "--endpoints",
-            &endpoints,
-            "--fold-dir",
-            &folds,
-        ];
+        let args = format!("--listen {replay} --endpoints {endpoints} --fold-dir {folds}");
+        let args = words_of(&args);
         programs.push(Program::start("redoubt-replay", &args, &path("replay.log")));
         Journal {
             dir,
@@ -71,11 +65,7 @@ impl Journal {
     }
 
     fn client(&self) -> Client {
-        let config = ClientConfig {
-            endpoints: self.endpoints.split(',').map(str::to_owned).collect(),
-            journal: Default::default(),
-            cluster: None,
-        };
+        let config = client_config(self.endpoints.split(',').map(str::to_owned).collect(), "default");
         Client::new(Env::real(), config)
     }
 
@@ -116,8 +106,7 @@ impl Journal {
             "--redis-server",
             REDIS_SERVER,
         ];
-        let (code, out, err) = redoubt(&args).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(redoubt(&args).await);
         let (made, expected) = (summary(&file), held(server).await);
         assert_eq!(
             (made.meaning, made.keys_by_db),
@@ -367,8 +356,7 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     })
     .await;
     let compact = ["compact", "--endpoints", &journal.endpoints, "--timeout", "60s"];
-    let (code, out, err) = redoubt(&compact).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(redoubt(&compact).await);
     journal.assert_exports(&server, "wrong-length.rdb").await;
 }
 

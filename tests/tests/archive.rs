@@ -2,7 +2,8 @@
 
 use redoubt_tests::{
     Aside, ClientProgram, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_restored,
-    connect, eventually, flip, free_address, run, shown, summary, tail_of, wait_equal, write_all_types,
+    connect, eventually, flip, free_address, run, shown, succeeded, summary, tail_of, wait_equal,
+    write_all_types,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,8 +62,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     let tail = tail_of(&cluster.journal(), SOON).await.get();
     aside.reaches(tail).await;
     let listed = archived(&cluster, &url, tail, 1).await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
+    let (code, out, err) = cluster.admin(&["status"]).await;
     assert!(code == 0 && out.contains(&url), "status lists it: {out}{err}");
     // A node that lost its disk fetches the base from the archive, not from the serving nodes.
     let lost = cluster.leader().await;
@@ -110,8 +110,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
         let result = cluster.redoubt(&args).await;
         assert_restored(&aside, &format!("{to} {value}"), result, &file, end).await;
     }
-    let (code, out, err) = cluster.redoubt(&["tail", "--archive", &url]).await;
-    assert_eq!(code, 0, "{err}");
+    let out = succeeded(cluster.redoubt(&["tail", "--archive", &url]).await);
     assert!(out.lines().count() >= groups.len(), "all of it can be read");
 
     // Replay as an ordinary client, as needed for a server that does not allow REPLICAOF.
@@ -132,8 +131,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     run(&mut expected, "REPLICAOF NO ONE").await;
     wait_equal(&mut conn, &mut expected).await;
 
-    let (code, out, err) = cluster.redoubt(&["archive", "verify", &url]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&["archive", "verify", &url]).await);
     let objects = files(&archive);
     let object = &objects[dice.roll(objects.len() as u64) as usize];
     let len = std::fs::metadata(object).unwrap().len();
@@ -209,8 +207,7 @@ async fn a_store_that_overwrites_is_written_by_one_replay_at_a_time() {
     cluster.dev("stop", "replay-1").await;
     run(&mut client, "SET more 1").await;
     archived(&cluster, url, tail().await, 0).await;
-    let (code, out, err) = cluster.redoubt(&["archive", "verify", url]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&["archive", "verify", url]).await);
     cluster.down().await;
 }
 
@@ -222,8 +219,7 @@ async fn an_archive_in_s3_is_written_and_read() {
     let mut cluster = DevCluster::start(options).await;
     write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
     let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&["compact", "--endpoints", &endpoints]).await);
     let tail = tail_of(&cluster.journal(), SOON).await.get();
     archived(&cluster, url, tail, 1).await;
     let dir = tempfile::tempdir().unwrap();
@@ -238,15 +234,13 @@ async fn an_archive_in_s3_is_written_and_read() {
             "--rdb",
             rdb,
         ];
-        let (code, out, err) = cluster.redoubt(&args).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(cluster.redoubt(&args).await);
         summary(Path::new(rdb))
     };
     let expected = restore(["--endpoints", &endpoints], &path("journal.rdb")).await;
     let made = restore(["--archive", url], &path("archive.rdb")).await;
     assert_eq!((made.digest, made.keys), (expected.digest, expected.keys));
-    let (code, out, err) = cluster.redoubt(&["archive", "verify", url]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&["archive", "verify", url]).await);
     cluster.down().await;
 }
 

@@ -2,7 +2,8 @@
 
 use crate::feed::{Feed, KEY, let_short_times_end, write};
 use redoubt_tests::{
-    DevCluster, Options, Server, connect, differences_but_in_time, exec, query, run, stock, write_all_types,
+    DevCluster, Options, Server, connect, differences_but_in_time, exec, query, run, stock, words_of,
+    write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -144,15 +145,7 @@ async fn what_is_filtered_stays_out_and_is_remembered() {
     subscriber.send(&[b"SUBSCRIBE", b"news"]).await;
     subscriber.begins("*3\r\n$9\r\nsubscribe", SOON).await;
     run(&mut client, "PUBLISH news one").await;
-    let args = [
-        "--until-tail",
-        "--only-db",
-        "1",
-        "--only-db",
-        "2",
-        "--skip-command",
-        "FLUSHDB",
-    ];
+    let args = words_of("--until-tail --only-db 1 --only-db 2 --skip-command FLUSHDB");
     let limited = [&args[..], &["--publish", "--max-commands-per-second", "40"]].concat();
     let began = std::time::Instant::now();
     let (content, log) = feed.run(&limited).await;

@@ -1,10 +1,11 @@
 //! Tests a new user's mistakes on the command line: wrong addresses, a wrong cluster, and nodes that are not bootstrapped. Each error is
 //! explained once, and scripts can detect it by the exit code.
 
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_tests::{Program, eventually, free_address, redoubt, take_over_and_write};
-use redoubt_types::JournalName;
+use redoubt_tests::{
+    Program, client_config, eventually, free_address, redoubt, succeeded, take_over_and_write,
+};
 use std::time::Duration;
 
 /// One journal node.
@@ -57,12 +58,7 @@ impl Node {
     }
 
     fn client(&self) -> Client {
-        let config = ClientConfig {
-            endpoints: vec![self.address.clone()],
-            journal: JournalName::default(),
-            cluster: None,
-        };
-        Client::new(Env::real(), config)
+        Client::new(Env::real(), client_config(vec![self.address.clone()], "default"))
     }
 }
 
@@ -169,8 +165,7 @@ async fn tail_prints_objects_for_programs() {
     node.bootstrap().await;
     take_over_and_write(&node.client(), b"k", b"\xff\n").await;
     let args = ["tail", "--endpoints", &node.address, "--output", "json"];
-    let (code, out, err) = redoubt(&args).await;
-    assert_eq!(code, 0, "{err}");
+    let out = succeeded(redoubt(&args).await);
     let lines: Vec<serde_json::Value> = out.lines().map(|l| serde_json::from_str(l).expect(l)).collect();
     assert_eq!(lines.len(), 2, "{out}");
     assert_eq!(lines[0]["args"], serde_json::json!(["SELECT", "0"]));

@@ -4,8 +4,8 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     Aside, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_catches, assert_equal, connect, ensure, eventually, info_field, run, try_query, wait_equal,
-    write_all_types,
+    assert_catches, assert_equal, connect, ensure, eventually, info_field, run, succeeded, try_query,
+    wait_equal, words_of, write_all_types,
 };
 use redoubt_types::{Base, BaseName};
 use std::path::Path;
@@ -409,8 +409,7 @@ async fn compact_folds_now_and_says_what_came_of_it() {
     assert_eq!(code, 1, "there is nothing to fold yet: {out}{err}");
     let mut proxy = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut proxy).await;
-    let (code, out, err) = cluster.redoubt(&compact).await;
-    assert_eq!(code, 0, "{out}{err}");
+    let out = succeeded(cluster.redoubt(&compact).await);
     let base = base(&cluster).await.expect("a base");
     assert!(
         out.contains(&format!("offset {}: {} keys", base.at(), base.keys)),
@@ -439,8 +438,7 @@ async fn compact_folds_now_and_says_what_came_of_it() {
     })
     .await;
     wait_equal(&mut replica, &mut master).await;
-    let (code, out, err) = cluster.redoubt(&compact).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&compact).await);
 }
 
 #[tokio::test]
@@ -457,22 +455,15 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     // The replay that compacts feeds no replica.
     let dir = cluster.dir.join("replay-2");
     std::fs::create_dir(&dir).unwrap();
-    let args = [
-        "--listen",
-        "127.0.0.1:0",
-        "--name",
-        "replay-2",
-        "--endpoints",
-        &endpoints,
-    ];
+    let args = format!("--listen 127.0.0.1:0 --name replay-2 --endpoints {endpoints}");
+    let args = words_of(&args);
     let fold_dir = ["--fold-dir", dir.to_str().unwrap()];
     let _replay = Program::start(
         "redoubt-replay",
         &[&args[..], &fold_dir].concat(),
         &dir.join("log"),
     );
-    let (code, out, err) = cluster.redoubt(&compact).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&compact).await);
     let before = base(&cluster).await.map(|b| b.name);
     run(&mut proxy, "SET another 1").await;
     let mut replica = connect(cluster.port("replica-1")).await;
@@ -544,8 +535,7 @@ async fn a_journal_that_nobody_writes_to_does_not_grow() {
     run(&mut proxy, "SET k v").await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
-    let (code, out, err) = cluster.redoubt(&compact).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&compact).await);
     for node in ["journal-1", "journal-2", "journal-3"] {
         let first = eventually("a first trim", ONE_FOLD, || async {
             begins_in(&cluster, node).ok_or("none yet")

@@ -2,7 +2,7 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, ensure, eventually, exec, flip, place_of, try_exec, wait_for_log,
+    DevCluster, Options, Tokens, ensure, eventually, exec, flip, place_of, succeeded, try_exec, wait_for_log,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -210,8 +210,6 @@ async fn h04_h07_a_disk_rots_one_fills_up_and_a_node_is_killed_in_turn_under_loa
     }
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["verify", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.admin(&["verify"]).await);
     cluster.down().await;
 }

@@ -1,16 +1,16 @@
 //! Tests H6 with real processes: a node that lost its disk is a new node, and a cluster is bootstrapped only once.
 
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client, ClientConfig};
+use redoubt_client::{AppendStart, Client};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    Component, DevCluster, Options, Program, Server, Tokens, assert_catches, connect, eventually, redoubt,
-    served, wait_equal,
+    Component, DevCluster, Options, Program, Server, Tokens, assert_catches, client_config, connect,
+    eventually, redoubt, served, succeeded, wait_equal,
 };
-use redoubt_types::{HolderId, JournalName, WallTime};
+use redoubt_types::{HolderId, WallTime};
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
@@ -230,8 +230,7 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
 
     let endpoints = addresses.join(",");
     for _ in 0..2 {
-        let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &endpoints]).await;
-        assert_eq!(code, 0, "{out}{err}");
+        let out = succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         assert!(
             out.contains(&begun.cluster_id),
             "another cluster was begun: {out}"
@@ -251,14 +250,7 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
 
 /// Asserts that the nodes form one journal that begins under `replid`: each node serves a write that was appended once.
 async fn assert_one_journal(addresses: &[String], replid: &str) {
-    let of = |endpoints: &[String]| {
-        let config = ClientConfig {
-            endpoints: endpoints.to_vec(),
-            journal: JournalName::default(),
-            cluster: None,
-        };
-        Client::new(Env::real(), config)
-    };
+    let of = |endpoints: &[String]| Client::new(Env::real(), client_config(endpoints.to_vec(), "default"));
     let journal = of(addresses);
     let holder = HolderId::new(7).unwrap();
     let grant = journal

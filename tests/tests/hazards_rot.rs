@@ -2,8 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, flip, served, try_exec,
-    wait_equal,
+    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, flip, served, succeeded,
+    try_exec, wait_equal,
 };
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -218,8 +218,7 @@ async fn verify_tells_whole_from_damaged_from_unchecked() {
     cluster.dev("start", &node.name).await;
     confirmed(&cluster, &node.address).await;
     cluster.dev("stop", &node.name).await;
-    let (code, out, err) = verify(&path).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(verify(&path).await);
     cluster.down().await;
 }
 
@@ -263,8 +262,7 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
     for node in &nodes[..2] {
         cluster.dev("stop", &node.name).await;
         let path = cluster.dir.join(&node.name).join("data");
-        let (code, out, err) = cluster.redoubt(&["verify", &path.to_string_lossy()]).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(cluster.redoubt(&["verify", &path.to_string_lossy()]).await);
     }
     cluster.down().await;
 }

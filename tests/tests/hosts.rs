@@ -9,7 +9,7 @@ mod programs;
 
 use net::{CELLS, Host, NODES, all};
 use programs::{Name, Programs, SERVER, are_well, endpoints};
-use redoubt_tests::{Dice, Did, Operation, Server, eventually, is_linearizable, query, redoubt};
+use redoubt_tests::{Dice, Did, Operation, Server, eventually, is_linearizable, query, redoubt, succeeded};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -275,8 +275,7 @@ async fn assert_equal_to_the_journal() {
     eventually("servers that equal the journal", SOON, || async {
         let fresh = Server::start_debuggable(redoubt_tests::REDIS_SERVER.as_ref(), &[]).await;
         let rebuild = ["rebuild", "--endpoints", &endpoints(), "--into", &fresh.address()];
-        let (code, out, err) = redoubt(&rebuild).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(redoubt(&rebuild).await);
         let journal = digest(&fresh.address()).await;
         for cell in CELLS {
             let held = digest(&format!("{}:{SERVER}", cell.address())).await;

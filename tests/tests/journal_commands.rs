@@ -1,14 +1,14 @@
 //! The administrator's commands work on named journals, and act only on the journal that they name.
 
 use crate::membership::{Nodes, SOON};
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_tests::{
-    Program, Scrape, Server, binary, certificate, connect, eventually, flip, free_address, free_base,
-    redoubt_in,
+    Program, Scrape, Server, binary, certificate, client_config, connect, eventually, flip, free_address,
+    free_base, redoubt_in,
 };
-use redoubt_types::{HolderId, JournalName};
+use redoubt_types::HolderId;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::path::Path;
@@ -259,11 +259,7 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
 }
 
 fn client(env: Env, shell: &Shell, journal: &str) -> Client {
-    let config = ClientConfig {
-        endpoints: shell.0[0].1.split(',').map(str::to_owned).collect(),
-        journal: JournalName::parse(journal).unwrap(),
-        cluster: None,
-    };
+    let config = client_config(shell.0[0].1.split(',').map(str::to_owned).collect(), journal);
     Client::new(env, config)
 }
 

@@ -1,6 +1,8 @@
 //! One command replaces a node that lost its disk, while clients are served.
 
-use redoubt_tests::{DevCluster, Options, Tokens, connect, ensure, eventually, write_all_types};
+use redoubt_tests::{
+    DevCluster, Options, Tokens, connect, ensure, eventually, succeeded, words_of, write_all_types,
+};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -81,20 +83,13 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
         journal.identify(&address).await
     })
     .await;
-    let replace = [
-        "member",
-        "replace",
-        "--endpoints",
-        &endpoints,
-        &follower,
-        &address,
-    ];
+    let replace = format!("member replace --endpoints {endpoints} {follower} {address}");
+    let replace = words_of(&replace);
     let (code, _, err) = cluster.redoubt(&replace).await;
     assert!(code == 1 && err.contains("is a voter already"), "{err}");
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
-    let (code, out, err) = cluster.redoubt(&["verify", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.redoubt(&["verify", "--endpoints", &endpoints]).await);
     // The new members survive a clean restart.
     cluster.down().await;
     cluster.up().await;

@@ -3,11 +3,13 @@
 //! These tests use no server, because the journal nodes alone give this guarantee.
 
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client, ClientConfig, MemberStanding};
+use redoubt_client::{AppendStart, Client, MemberStanding};
 use redoubt_env::Env;
 use redoubt_resp::stream::encode_command;
-use redoubt_tests::{Program, contains, eventually, flip, free_address, place_in, redoubt, served};
-use redoubt_types::{HolderId, JournalName, WallTime};
+use redoubt_tests::{
+    Program, client_config, contains, eventually, flip, free_address, place_in, redoubt, served, words_of,
+};
+use redoubt_types::{HolderId, WallTime};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,12 +22,7 @@ pub(crate) const SOON: Duration = Duration::from_secs(60);
 const SCRUBS: [&str; 1] = ["--scrub-every=1"];
 
 pub(crate) fn client_of(endpoints: &[String]) -> Client {
-    let config = ClientConfig {
-        endpoints: endpoints.to_vec(),
-        journal: JournalName::default(),
-        cluster: None,
-    };
-    Client::new(Env::real(), config)
+    Client::new(Env::real(), client_config(endpoints.to_vec(), "default"))
 }
 
 /// The test's journal nodes, by name.
@@ -68,16 +65,10 @@ impl Nodes {
     pub(crate) fn start(&mut self, name: &str, address: &str, more: &[&str]) {
         let data = self.data(name).to_string_lossy().into_owned();
         let log = self.dir.path().join(format!("{name}.log"));
-        let args = [
-            "--name",
-            name,
-            "--listen",
-            address,
-            "--dir",
-            &data,
-            "--segment-bytes=65536",
-            "--cache-bytes=65536",
-        ];
+        let args = format!(
+            "--name {name} --listen {address} --dir {data} --segment-bytes=65536 --cache-bytes=65536"
+        );
+        let args = words_of(&args);
         let program = Program::start("redoubt-journal", &[&args, more].concat(), &log);
         self.running
             .insert(name.to_owned(), (program, address.to_owned()));

@@ -1,6 +1,6 @@
 //! Merging editlogs affects no client, even while nodes are written to, read from and killed.
 
-use redoubt_tests::{DevCluster, Options, Tokens, eventually, query, served};
+use redoubt_tests::{DevCluster, Options, Tokens, eventually, query, served, succeeded};
 use std::time::Duration;
 
 const NODES: [&str; 3] = ["journal-1", "journal-2", "journal-3"];
@@ -80,9 +80,7 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     let outcome = tokens.stop().await;
     assert_eq!(outcome.broken, 0);
     cluster.assert_nothing_lost(&outcome).await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["verify", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.admin(&["verify"]).await);
     for node in NODES {
         eventually("few files", SOON, || async {
             let files = names(&cluster, node, "editlog-");

@@ -1,10 +1,11 @@
 //! Common mistakes get a message that names the cause and the next step.
 
 use crate::standby::{Standby, unserved};
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    NodeSet, Options, Program, Server, certificate, eventually, free_address, redoubt, try_connect_as,
+    NodeSet, Options, Program, Server, certificate, client_config, eventually, free_address, redoubt,
+    succeeded, try_connect_as,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -21,8 +22,7 @@ async fn logged(program: &Program, text: &str) {
 /// Starts a node on loopback with the certificate that `redoubt certs FLAG HOST` makes. Also returns its address.
 async fn node_with_certificate(dir: &Path, flag: &str, host: &str) -> (Program, String) {
     let (certs, address) = (dir.join("certs"), free_address());
-    let (code, _, err) = redoubt(&["certs", certs.to_str().unwrap(), flag, host]).await;
-    assert_eq!(code, 0, "{err}");
+    succeeded(redoubt(&["certs", certs.to_str().unwrap(), flag, host]).await);
     let data = dir.join("data");
     let args = [
         "--name",
@@ -44,11 +44,7 @@ async fn a_program_without_tls_is_told_which_variables_to_set() {
     let (node, address) = node_with_certificate(dir.path(), "--node", "127.0.0.1").await;
     // The node's alert races with the client's writes.
     for _ in 0..30 {
-        let config = ClientConfig {
-            endpoints: vec![address.clone()],
-            journal: Default::default(),
-            cluster: None,
-        };
+        let config = client_config(vec![address.clone()], "default");
         let answer = Client::new(Env::real(), config).identify(&address).await;
         let why = answer.unwrap_err().to_string();
         assert!(why.contains("requires TLS: set REDOUBT_CLUSTER_CA"), "{why}");
@@ -120,8 +116,7 @@ async fn a_compaction_without_the_servers_password_names_the_setting() {
         redis::cmd("SET").arg(&["k", "v"]).exec_async(&mut client).await
     })
     .await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, _, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
+    let (code, _, err) = cluster.admin(&["compact"]).await;
     assert!(code != 0 && err.contains("NOAUTH"), "{err}");
     assert!(err.contains("replica-password-file"), "{err}");
 }

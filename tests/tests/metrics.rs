@@ -1,6 +1,6 @@
 //! The metrics reflect writes, compactions and kills.
 
-use redoubt_tests::{DevCluster, Options, Scrape, connect, ensure, eventually, query};
+use redoubt_tests::{DevCluster, Options, Scrape, connect, ensure, eventually, query, succeeded};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -84,9 +84,7 @@ async fn metrics_follow_writes_folds_and_kills() {
     .await;
 
     // A compaction.
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.admin(&["compact"]).await);
     let folded = until(&cluster, "replay-1", "a fold that is done", |seen| {
         seen.value("redoubt_replay_folds_done_total") == 1.0
     })

@@ -1,7 +1,7 @@
 //! Tests two other transports: a Unix socket to the server, and the PROXY protocol from a load balancer.
 
 use crate::standby::{Standby, unserved};
-use redoubt_tests::{Options, Raw, Server, ensure, eventually, exec, query, try_exec, wait_equal};
+use redoubt_tests::{Options, Raw, Server, ensure, eventually, exec, query, try_exec, wait_equal, words_of};
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,15 +13,8 @@ async fn a_server_behind_a_socket_in_the_file_system_is_served() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let socket = dir.path().join("redis.sock").to_string_lossy().into_owned();
     let replay = cluster.port("replay-1").to_string();
-    let args = [
-        "--replicaof",
-        "127.0.0.1",
-        &replay,
-        "--unixsocket",
-        &socket,
-        "--enable-debug-command",
-        "local",
-    ];
+    let args = format!("--replicaof 127.0.0.1 {replay} --unixsocket {socket} --enable-debug-command local");
+    let args = words_of(&args);
     let server = Server::start_program(Path::new("redis-server"), &args).await;
     let proxy = Standby::start_before(&cluster, &format!("unix:{socket}"), None, &[]).await;
     let mut client = redoubt_tests::connect(proxy.port).await;

@@ -4,7 +4,7 @@
 //! other cell serves.
 
 use redoubt_client::Writer;
-use redoubt_tests::{DevCluster, Options, eventually};
+use redoubt_tests::{DevCluster, Options, eventually, succeeded};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -169,9 +169,7 @@ async fn round(cluster: &DevCluster, counter: &Counter, fault: Fault) -> Duratio
     let began = Instant::now();
     let killed: Vec<String> = match fault {
         Fault::Planned => {
-            let endpoints = cluster.endpoints().join(",");
-            let (code, out, err) = cluster.redoubt(&["failover", "--endpoints", &endpoints]).await;
-            assert_eq!(code, 0, "{out}{err}");
+            succeeded(cluster.admin(&["failover"]).await);
             Vec::new()
         }
         Fault::Server => vec![format!("master-{cell}")],

@@ -3,7 +3,8 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     Aside, DevCluster, Dice, Options, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_equal, connect, ensure, eventually, restore, run, shown, wait_equal, write_all_types,
+    assert_equal, connect, ensure, eventually, restore, run, shown, succeeded, wait_equal, words_of,
+    write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -85,8 +86,7 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
         "--into",
         &target.address(),
     ];
-    let (code, out, err) = cluster.redoubt(&args).await;
-    assert_eq!(code, 0, "{out}{err}");
+    let out = succeeded(cluster.redoubt(&args).await);
     assert!(out.contains(&format!("offset {end} ")), "{out}");
     let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
     let mut let_go = connect(
@@ -150,9 +150,7 @@ async fn what_was_trimmed_is_said_to_be_gone() {
     let cluster = DevCluster::start(options(&["--segment-bytes=65536", "--retain-seconds=0"])).await;
     let mut conn = connect(cluster.port("proxy-1")).await;
     write_some(&mut conn, 0).await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.admin(&["compact"]).await);
     eventually("what is before the base goes", SOON, || async {
         let (bases, beginning) = cluster.journal().bases().await.unwrap();
         ensure(
@@ -235,24 +233,15 @@ async fn what_is_exported_is_what_a_plain_redis_loads() {
             "--redis-server",
             server,
         ];
-        let (code, out, err) = cluster.redoubt(&args).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(cluster.redoubt(&args).await);
         let (code, _, err) = cluster.redoubt(&args).await;
         assert!(code == 1 && err.contains("exists already"), "{err}");
     }
     let mut master = connect(cluster.port("master-1")).await;
     let home = dir.path().to_string_lossy().into_owned();
     let rdb = ["--dir", &home, "--dbfilename", "out.rdb"];
-    let aof = [
-        "--dir",
-        &home,
-        "--appendonly",
-        "yes",
-        "--appenddirname",
-        "out-aof",
-        "--dbfilename",
-        "none.rdb",
-    ];
+    let aof = format!("--dir {home} --appendonly yes --appenddirname out-aof --dbfilename none.rdb");
+    let aof = words_of(&aof);
     for args in [&rdb[..], &aof[..]] {
         let plain = Server::start_debuggable(Path::new(REDIS_SERVER), args).await;
         assert_equal(&mut plain.connect().await, &mut master).await;

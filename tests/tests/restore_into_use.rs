@@ -2,7 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Program, connect, eventually, query, restore, run, summary, write_all_types,
+    DevCluster, Options, Program, connect, eventually, query, restore, run, succeeded, summary, words_of,
+    write_all_types,
 };
 use std::time::Duration;
 
@@ -28,17 +29,8 @@ fn back(cluster: &DevCluster, offset: &str, more: &[&str]) -> Vec<String> {
         cluster.dir.to_string_lossy().into_owned(),
     );
     let into = format!("redis://127.0.0.1:{}", cluster.port("proxy-1"));
-    let own = [
-        "restore",
-        "--endpoints",
-        &endpoints,
-        "--to-offset",
-        offset,
-        "--into",
-        &into,
-        "--dir",
-        &dir,
-    ];
+    let own = format!("restore --endpoints {endpoints} --to-offset {offset} --into {into} --dir {dir}");
+    let own = words_of(&own);
     own.iter().chain(more).map(|arg| (*arg).to_owned()).collect()
 }
 
@@ -83,8 +75,7 @@ async fn what_was_flushed_comes_back_through_the_proxy() {
     let mut digests = Vec::new();
     for offset in [&before, &tail(&cluster).await] {
         let file = dir.path().join(offset);
-        let (code, out, err) = restore(&cluster, "--to-offset", offset, &file).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(restore(&cluster, "--to-offset", offset, &file).await);
         digests.push((summary(&file).keys_by_db, summary(&file).digest));
     }
     assert_eq!(digests[0], digests[1]);
@@ -123,8 +114,7 @@ async fn a_restore_that_was_killed_is_gone_on_with() {
     // The unfinished restore can't be continued with another offset.
     let (code, _, err) = restored(&cluster, &tail(&cluster).await, &[]).await;
     assert!(code == 1 && err.contains("was not finished"), "{err}");
-    let (code, out, err) = restored(&cluster, &before, &[]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    let out = succeeded(restored(&cluster, &before, &[]).await);
     println!("{part} keys before the kill; {out}");
     assert_eq!(keys(&mut client).await, KEYS);
     assert_eq!(get(&mut client, "key:7").await.as_deref(), Some("newer"));

@@ -2,12 +2,14 @@
 
 mod between_cells;
 
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
 use redoubt_security::{Authority, Caller, ClusterTls, Pem, Role, Subject};
-use redoubt_tests::{DevCluster, Options, certificate, connect, eventually, exec, query, redoubt_in};
+use redoubt_tests::{
+    DevCluster, Options, certificate, client_config, connect, eventually, exec, query, redoubt_in, words_of,
+};
 use redoubt_types::{HolderId, JournalName};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -19,11 +21,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 /// Returns a client that presents the certificate `tls`.
 fn client(endpoints: Vec<String>, tls: &ClusterTls) -> Client {
-    let config = ClientConfig {
-        endpoints,
-        journal: JournalName::default(),
-        cluster: None,
-    };
+    let config = client_config(endpoints, "default");
     Client::new(tls.towards_nodes(&Env::real()).unwrap(), config)
 }
 
@@ -307,26 +305,10 @@ async fn a_server_with_tls_replication_is_fed_by_its_replay() {
     let (own_cert, own_key) = authority.sign("replica");
     let (ca, port) = (authority.ca(), redoubt_tests::free_port());
     let (listen, endpoints) = (format!("127.0.0.1:{port}"), cluster.endpoints().join(","));
-    let tls = [
-        "--tls-listen",
-        &listen,
-        "--tls-cert",
-        &cert,
-        "--tls-key",
-        &key,
-        "--tls-client-ca",
-        &ca,
-    ];
-    let plain = [
-        "--name",
-        "secure",
-        "--listen",
-        "none",
-        "--endpoints",
-        &endpoints,
-        "--fold",
-        "off",
-    ];
+    let tls = format!("--tls-listen {listen} --tls-cert {cert} --tls-key {key} --tls-client-ca {ca}");
+    let tls = words_of(&tls);
+    let plain = format!("--name secure --listen none --endpoints {endpoints} --fold off");
+    let plain = words_of(&plain);
     let replay = redoubt_tests::Program::start(
         "redoubt-replay",
         &[&plain[..], &tls[..]].concat(),
@@ -334,15 +316,8 @@ async fn a_server_with_tls_replication_is_fed_by_its_replay() {
     );
 
     let port = port.to_string();
-    let follow = [
-        "--replicaof",
-        "127.0.0.1",
-        &port,
-        "--tls-replication",
-        "yes",
-        "--tls-ca-cert-file",
-        &ca,
-    ];
+    let follow = format!("--replicaof 127.0.0.1 {port} --tls-replication yes --tls-ca-cert-file {ca}");
+    let follow = words_of(&follow);
     let shown = ["--tls-cert-file", &own_cert, "--tls-key-file", &own_key];
     let args = [&follow[..], &shown[..]].concat();
     let server = redoubt_tests::Server::start_program(Path::new("redis-server"), &args).await;

@@ -5,7 +5,7 @@ use crate::standby::{Standby, unserved};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, Raw, Server, assert_catches, ensure, eventually, exec, query, stock, try_connect_as,
-    try_exec, try_query, wait_equal,
+    try_exec, try_query, wait_equal, words_of,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,14 +39,8 @@ impl Cell {
         let password_file = dir.path().join("password");
         std::fs::write(&password_file, format!("{own_password}\n")).expect("a file");
         let file = password_file.to_string_lossy().into_owned();
-        let args = [
-            "--upstream-user",
-            "redoubt",
-            "--upstream-password-file",
-            &file,
-            "--lease-ms",
-            "1000",
-        ];
+        let args = format!("--upstream-user redoubt --upstream-password-file {file} --lease-ms 1000");
+        let args = words_of(&args);
         let proxy = Standby::start_with(cluster, server.port, None, &[&args[..], further].concat()).await;
         Cell {
             server,

@@ -64,10 +64,7 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     let mut master = connect(cluster.port("master-1")).await;
     let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated')";
     exec(&mut master, ("EVAL", script, 0)).await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster
-        .redoubt(&["compact", "--endpoints", &endpoints, "--timeout", "60s"])
-        .await;
+    let (code, out, err) = cluster.admin(&["compact", "--timeout", "60s"]).await;
     let named = format!("master {} differs", cluster.component("master-1").address);
     assert!(code == 1 && err.contains(&named), "{out}{err}");
     for (_, status) in cluster.journal().status().await {

@@ -6,10 +6,11 @@
 //! `stored/named-journals.tar.gz` has three nodes with a catalog: `shop` with a quota, a base and writes after it, the deleted `gone`, and
 //! the empty `blog`. `default` was compacted before `blog` was created. The dataset belongs to `shop`.
 
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    NodeSet, Program, contains, eventually, free_address, redoubt, served, summary, take_over_and_write,
+    NodeSet, Program, client_config, contains, eventually, free_address, redoubt, served, succeeded, summary,
+    take_over_and_write,
 };
 use redoubt_types::HolderId;
 use std::path::Path;
@@ -35,8 +36,7 @@ fn unpack(format: &str) -> tempfile::TempDir {
 async fn assert_exports(source: &[&str], stored: &Path) {
     let file = stored.join("now.rdb");
     let path = file.to_string_lossy().into_owned();
-    let (code, out, err) = redoubt(&[&["export", &path], source].concat()).await;
-    assert_eq!(code, 0, "{out}{err}");
+    let out = succeeded(redoubt(&[&["export", &path], source].concat()).await);
     let (now, then) = (summary(&file), summary(&stored.join("dataset.rdb")));
     assert!(then.keys > 0);
     assert_eq!((now.meaning, now.keys), (then.meaning, then.keys), "{out}");
@@ -70,16 +70,11 @@ async fn what_every_released_version_stored_opens_whole() {
             }
         })
         .await;
-        let (code, out, err) = redoubt(&["verify", "--endpoints", &endpoints]).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(redoubt(&["verify", "--endpoints", &endpoints]).await);
         assert_exports(&["--endpoints", &endpoints], &stored).await;
 
         // A new writer can continue the journal.
-        let config = ClientConfig {
-            endpoints: addresses.to_vec(),
-            journal: Default::default(),
-            cluster: None,
-        };
+        let config = client_config(addresses.to_vec(), "default");
         let client = Client::new(Env::real(), config);
         let holder = HolderId::new(7).unwrap();
         let claim = client.acquire(holder, "next", Duration::from_secs(3), SOON).await;
@@ -87,8 +82,7 @@ async fn what_every_released_version_stored_opens_whole() {
         assert!(position.tail.get() > 0 && position.groups > 0, "{position:?}");
 
         let archive = stored.join("archive").to_string_lossy().into_owned();
-        let (code, out, err) = redoubt(&["archive", "verify", &archive]).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(redoubt(&["archive", "verify", &archive]).await);
         assert_exports(&["--archive", &archive], &stored).await;
         drop(nodes);
     }

@@ -4,7 +4,7 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, query, run, stock,
-    try_query, wait_equal, write_all_types,
+    succeeded, try_query, wait_equal, write_all_types,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -132,9 +132,7 @@ async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hp
     let mut rebuilt = rebuilt.connect().await;
     outcome.assert_kept_by(&mut rebuilt).await;
     wait_equal(&mut master, &mut rebuilt).await;
-    let endpoints = cluster.endpoints().join(",");
-    let (code, out, err) = cluster.redoubt(&["verify", "--endpoints", &endpoints]).await;
-    assert_eq!(code, 0, "{out}{err}");
+    succeeded(cluster.admin(&["verify"]).await);
     folds_though_no_two_servers_write_the_same(&cluster, version, &mut replica).await;
     h23_hpersist(&cluster, late_hpersist).await;
     cluster.down().await;

@@ -5,6 +5,7 @@ use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_server::ClusterServer;
 use redoubt_proto::v1::journal_server::{Journal, JournalServer};
+use redoubt_test_server::unimplemented_calls;
 use redoubt_types::Chain;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -460,77 +461,22 @@ impl Journal for Service {
     type GetBaseStream = Answers<v1::GetBaseResponse>;
     type PutBaseStream = Answers<v1::PutBaseResponse>;
 
-    async fn get_base(
-        &self,
-        _: Request<v1::GetBaseRequest>,
-    ) -> Result<Response<Self::GetBaseStream>, Status> {
-        no_bases()
+    // `journal/tests/bases.rs` tests these calls on real nodes.
+    unimplemented_calls! { "this journal has no bases":
+        get_base(v1::GetBaseRequest) -> Self::GetBaseStream;
+        put_base(Streaming<v1::PutBaseRequest>) -> Self::PutBaseStream;
+        commit_base(v1::CommitBaseRequest) -> v1::CommitBaseResponse;
+        offer_fold(v1::OfferFoldRequest) -> v1::OfferFoldResponse;
+        list_bases(v1::ListBasesRequest) -> v1::ListBasesResponse;
+        compact(v1::CompactRequest) -> v1::CompactResponse;
     }
 
-    async fn put_base(
-        &self,
-        _: Request<Streaming<v1::PutBaseRequest>>,
-    ) -> Result<Response<Self::PutBaseStream>, Status> {
-        no_bases()
+    unimplemented_calls! { "as an earlier version":
+        watch_writer(v1::WatchWriterRequest) -> Self::WatchWriterStream;
+        watch_events(v1::WatchEventsRequest) -> Self::WatchEventsStream;
+        report_cell(v1::ReportCellRequest) -> v1::ReportCellResponse;
+        hand_over(v1::HandOverRequest) -> v1::HandOverResponse;
     }
-
-    async fn commit_base(
-        &self,
-        _: Request<v1::CommitBaseRequest>,
-    ) -> Result<Response<v1::CommitBaseResponse>, Status> {
-        no_bases()
-    }
-
-    async fn offer_fold(
-        &self,
-        _: Request<v1::OfferFoldRequest>,
-    ) -> Result<Response<v1::OfferFoldResponse>, Status> {
-        no_bases()
-    }
-
-    async fn list_bases(
-        &self,
-        _: Request<v1::ListBasesRequest>,
-    ) -> Result<Response<v1::ListBasesResponse>, Status> {
-        no_bases()
-    }
-
-    async fn watch_writer(
-        &self,
-        _: Request<v1::WatchWriterRequest>,
-    ) -> Result<Response<Self::WatchWriterStream>, Status> {
-        Err(Status::unimplemented("as an earlier version"))
-    }
-
-    async fn watch_events(
-        &self,
-        _: Request<v1::WatchEventsRequest>,
-    ) -> Result<Response<Self::WatchEventsStream>, Status> {
-        Err(Status::unimplemented("as an earlier version"))
-    }
-
-    async fn report_cell(
-        &self,
-        _: Request<v1::ReportCellRequest>,
-    ) -> Result<Response<v1::ReportCellResponse>, Status> {
-        Err(Status::unimplemented("as an earlier version"))
-    }
-
-    async fn hand_over(
-        &self,
-        _: Request<v1::HandOverRequest>,
-    ) -> Result<Response<v1::HandOverResponse>, Status> {
-        Err(Status::unimplemented("as an earlier version"))
-    }
-
-    async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
-        no_bases()
-    }
-}
-
-/// Refuses a call about bases. `journal/tests/bases.rs` tests these calls on real nodes.
-fn no_bases<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("this journal has no bases"))
 }
 
 /// Runs `f` until it ends or the receiver of `listener` is dropped.

@@ -1,10 +1,10 @@
 //! A client of either service that shares no code with the operator: it lists the voters, writes numbers, and reads them back.
 
 use crate::lab::PATIENCE;
-use redoubt_client::{AppendStart, Appender, Client, ClientConfig, Session, TailEvent};
+use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
 use redoubt_env::Env;
 use redoubt_members::Service;
-use redoubt_tests::eventually;
+use redoubt_tests::{client_config, eventually};
 use redoubt_types::{HolderId, JournalName, LineageStep, Offset, Quota, ReplId, RunId, WallTime};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -169,12 +169,7 @@ pub(super) async fn numbers(service: Service, endpoint: &str) -> BTreeSet<u64> {
 }
 
 fn journal(endpoints: &[String], name: &str) -> Client {
-    let config = ClientConfig {
-        endpoints: endpoints.to_vec(),
-        journal: JournalName::parse(name).unwrap(),
-        cluster: None,
-    };
-    Client::new(Env::real(), config)
+    Client::new(Env::real(), client_config(endpoints.to_vec(), name))
 }
 
 async fn etcd(endpoint: &str, method: &str, body: Value) -> reqwest::Result<Value> {

@@ -5,6 +5,7 @@ use super::bases::Bases;
 use redoubt_proto::v1::journal_server::{Journal, JournalServer};
 use redoubt_proto::v1::{self, tail_response::Event};
 use redoubt_resp::stream::StreamScanner;
+use redoubt_test_server::unimplemented_calls;
 use redoubt_types::{Chain, Epoch, Lineage, LineageStep, Offset, ReplId, payload_crc};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -399,10 +400,6 @@ impl Node {
 
 pub type Events<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-fn unused<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("the fake journal takes no writes"))
-}
-
 #[tonic::async_trait]
 impl Journal for Service {
     type AppendStream = Events<v1::AppendResponse>;
@@ -465,48 +462,6 @@ impl Journal for Service {
         }))
     }
 
-    async fn acquire_writer(
-        &self,
-        _: Request<v1::AcquireWriterRequest>,
-    ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
-        unused()
-    }
-
-    async fn renew_writer(
-        &self,
-        _: Request<v1::RenewWriterRequest>,
-    ) -> Result<Response<v1::RenewWriterResponse>, Status> {
-        unused()
-    }
-
-    async fn release_writer(
-        &self,
-        _: Request<v1::ReleaseWriterRequest>,
-    ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
-        unused()
-    }
-
-    async fn record_session(
-        &self,
-        _: Request<v1::RecordSessionRequest>,
-    ) -> Result<Response<v1::RecordSessionResponse>, Status> {
-        unused()
-    }
-
-    async fn record_lineage(
-        &self,
-        _: Request<v1::RecordLineageRequest>,
-    ) -> Result<Response<v1::RecordLineageResponse>, Status> {
-        unused()
-    }
-
-    async fn append(
-        &self,
-        _: Request<tonic::Streaming<v1::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
-        unused()
-    }
-
     async fn get_base(
         &self,
         request: Request<v1::GetBaseRequest>,
@@ -547,35 +502,20 @@ impl Journal for Service {
         }))
     }
 
-    async fn watch_writer(
-        &self,
-        _: Request<v1::WatchWriterRequest>,
-    ) -> Result<Response<Self::WatchWriterStream>, Status> {
-        Err(Status::unimplemented("nobody writes here"))
+    unimplemented_calls! { "the fake journal takes no writes":
+        acquire_writer(v1::AcquireWriterRequest) -> v1::AcquireWriterResponse;
+        renew_writer(v1::RenewWriterRequest) -> v1::RenewWriterResponse;
+        release_writer(v1::ReleaseWriterRequest) -> v1::ReleaseWriterResponse;
+        record_session(v1::RecordSessionRequest) -> v1::RecordSessionResponse;
+        record_lineage(v1::RecordLineageRequest) -> v1::RecordLineageResponse;
+        append(tonic::Streaming<v1::AppendRequest>) -> Self::AppendStream;
+        compact(v1::CompactRequest) -> v1::CompactResponse;
     }
 
-    async fn watch_events(
-        &self,
-        _: Request<v1::WatchEventsRequest>,
-    ) -> Result<Response<Self::WatchEventsStream>, Status> {
-        Err(Status::unimplemented("nobody writes here"))
-    }
-
-    async fn report_cell(
-        &self,
-        _: Request<v1::ReportCellRequest>,
-    ) -> Result<Response<v1::ReportCellResponse>, Status> {
-        Err(Status::unimplemented("nobody writes here"))
-    }
-
-    async fn hand_over(
-        &self,
-        _: Request<v1::HandOverRequest>,
-    ) -> Result<Response<v1::HandOverResponse>, Status> {
-        Err(Status::unimplemented("nobody writes here"))
-    }
-
-    async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
-        unused()
+    unimplemented_calls! { "nobody writes here":
+        watch_writer(v1::WatchWriterRequest) -> Self::WatchWriterStream;
+        watch_events(v1::WatchEventsRequest) -> Self::WatchEventsStream;
+        report_cell(v1::ReportCellRequest) -> v1::ReportCellResponse;
+        hand_over(v1::HandOverRequest) -> v1::HandOverResponse;
     }
 }

@@ -1,6 +1,6 @@
 //! Starts a stock server for a test: on a free loopback port, in a temporary directory, and without automatic saves.
 //!
-//! This crate depends on none of Redoubt's programs, so the tests of every crate can use it.
+//! This crate depends on none of Redoubt's programs, so the tests of every crate can use it. It also has a macro for fake gRPC servers.
 #![allow(
     clippy::disallowed_methods,
     clippy::expect_used,
@@ -134,4 +134,23 @@ impl Drop for ServerProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Implements calls of a gRPC service that a fake server does not support. Each fails with `Status::unimplemented(MESSAGE)`.
+///
+/// Use it inside the service's `impl`. The macro `async_trait` does not expand other macros, so this writes the signatures that it would.
+#[macro_export]
+macro_rules! unimplemented_calls {
+    ($message:literal: $($name:ident($request:ty) -> $response:ty;)+) => {$(
+        fn $name<'server, 'call>(
+            &'server self,
+            _: tonic::Request<$request>,
+        ) -> std::pin::Pin<Box<dyn Future<Output = Result<tonic::Response<$response>, tonic::Status>> + Send + 'call>>
+        where
+            'server: 'call,
+            Self: 'call,
+        {
+            Box::pin(async { Err(tonic::Status::unimplemented($message)) })
+        }
+    )+};
 }

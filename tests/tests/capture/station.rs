@@ -2,7 +2,7 @@
 
 use super::{SOON, Server};
 use bytes::BytesMut;
-use redoubt_client::{AppendStart, Client, ClientConfig, Session as SessionRecord, TailEvent};
+use redoubt_client::{AppendStart, Client, Session as SessionRecord, TailEvent};
 use redoubt_env::{Env, Task};
 use redoubt_proxy::append::Append;
 use redoubt_proxy::append::keeper::LeaseKeeper;
@@ -14,9 +14,9 @@ use redoubt_proxy::hold::Hold;
 use redoubt_proxy::session::{EndReason, Session};
 use redoubt_proxy::upstream::Control;
 use redoubt_resp::info::{parse_info, parse_replication, parse_server};
-use redoubt_tests::Program;
+use redoubt_tests::{Program, client_config};
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
-use redoubt_types::{HolderId, JournalName, LineageStep, Offset};
+use redoubt_types::{HolderId, LineageStep, Offset};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -95,11 +95,7 @@ impl Station {
         let address = redoubt_env::ports::free_address();
         let dir = TempDir::new().unwrap();
         let node = node(&address, &dir);
-        let config = ClientConfig {
-            endpoints: vec![address.clone()],
-            journal: JournalName::default(),
-            cluster: None,
-        };
+        let config = client_config(vec![address.clone()], "default");
         let client = Client::new(env.clone(), config);
         client.bootstrap(SOON).await.unwrap();
         let (session, append, buffer) = session(&env, &client, &target).await;

@@ -21,7 +21,7 @@ use redoubt_env::planted;
 use redoubt_resp::info::{FenceAnswer, fence_of, parse_info};
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::{StreamScanner, commands};
-use redoubt_tests::Server;
+use redoubt_tests::{Server, words_of};
 use redoubt_types::{Offset, ReplId};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -61,16 +61,8 @@ impl Notes {
 /// # Panics
 /// When a barrier's offset is too low, or the server did not use its threads.
 pub async fn holds(program: &Path) {
-    let args = [
-        "--io-threads",
-        "4",
-        "--repl-backlog-size",
-        "1gb",
-        "--repl-backlog-ttl",
-        "0",
-        "--repl-diskless-sync-delay",
-        "0",
-    ];
+    let args =
+        words_of("--io-threads 4 --repl-backlog-size 1gb --repl-backlog-ttl 0 --repl-diskless-sync-delay 0");
     let server = Server::start_program(program, &args).await;
     let mut control = Wire::connect(server.port).await;
     let limit = ["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"];

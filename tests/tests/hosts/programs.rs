@@ -1,7 +1,7 @@
 //! Starts the programs on the hosts, as an administrator would.
 
 use super::net::{CELLS, Host, IP, NODES};
-use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt};
+use redoubt_tests::{Program, REDIS_SERVER, binary, eventually, on_path, redoubt, succeeded};
 use rustix::process::{Pid, Signal};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -60,8 +60,7 @@ impl Programs {
             );
         }
         let endpoints = endpoints();
-        let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &endpoints]).await;
-        assert_eq!(code, 0, "{out}{err}");
+        succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         for cell in CELLS {
             let (address, folder) = (cell.address(), programs.folder(cell, "server"));
             let (replay, server) = (format!("127.0.0.1:{REPLAY}"), format!("127.0.0.1:{SERVER}"));

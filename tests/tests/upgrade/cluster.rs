@@ -2,9 +2,9 @@
 //!
 //! Both versions get the same command lines, so these use only flags that the earlier one knows.
 
-use redoubt_client::{Client, ClientConfig};
+use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_tests::{Program, Server, eventually, free_address, free_port, try_query};
+use redoubt_tests::{Program, Server, client_config, eventually, free_address, free_port, try_query};
 use redoubt_types::JournalName;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -112,12 +112,10 @@ impl Cluster {
     }
 
     pub(super) fn client_of(&self, nodes: std::ops::Range<usize>, journal: &str) -> Client {
-        let config = ClientConfig {
-            endpoints: self.endpoints[nodes].to_vec(),
-            journal: JournalName::parse(journal).unwrap(),
-            cluster: None,
-        };
-        Client::new(Env::real(), config)
+        Client::new(
+            Env::real(),
+            client_config(self.endpoints[nodes].to_vec(), journal),
+        )
     }
 
     async fn start_cell(&mut self, cell: usize, version: &Version) {

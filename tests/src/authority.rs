@@ -1,6 +1,7 @@
 //! Issues certificates for a test.
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, Issuer, KeyPair};
+use redoubt_security::ClusterTls;
 use std::path::{Path, PathBuf};
 
 /// A certificate authority that writes its certificates to files.
@@ -50,4 +51,28 @@ impl Authority {
 
 fn path(of: &Path) -> String {
     of.to_string_lossy().into_owned()
+}
+
+/// Signs a certificate for `organization` with the CA that `redoubt certs` wrote to `dir`. `name` is its common name.
+pub fn sign_with_cluster_ca(dir: &Path, name: Option<&str>, organization: &str) -> ClusterTls {
+    let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca-key.pem")).unwrap());
+    let (mut subject, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    if let Some(name) = name {
+        subject.distinguished_name.push(DnType::CommonName, name);
+    }
+    subject
+        .distinguished_name
+        .push(DnType::OrganizationName, organization);
+    let cert = subject.signed_by(&key, &issuer.unwrap()).unwrap();
+    let write = |ending: &str, pem: String| {
+        let file = dir.join(format!("{organization}.{ending}"));
+        std::fs::write(&file, pem).unwrap();
+        Some(file)
+    };
+    ClusterTls {
+        cluster_ca: Some(dir.join("ca.pem")),
+        cluster_cert: write("crt", cert.pem()),
+        cluster_key: write("key", key.serialize_pem()),
+    }
 }

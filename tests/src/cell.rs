@@ -84,12 +84,6 @@ impl Drop for Cell {
 }
 
 async fn replica_of(port: u16) -> Server {
-    Server::start(&[
-        "--replicaof",
-        "127.0.0.1",
-        &port.to_string(),
-        "--repl-diskless-sync-delay",
-        "0",
-    ])
-    .await
+    let line = format!("--replicaof 127.0.0.1 {port} --repl-diskless-sync-delay 0");
+    Server::start(&words_of(&line)).await
 }

@@ -247,6 +247,13 @@ impl DevCluster {
         self.of_kind("journal").into_iter().map(|c| c.address).collect()
     }
 
+    /// Returns a raw client of `proxy-1` that has written `k`.
+    pub async fn client_with_key(&self, within: Duration) -> crate::Raw {
+        let mut client = crate::Raw::connect(self.port("proxy-1")).await;
+        client.exchange(&[b"SET", b"k", b"v"], "+OK\r\n", within).await;
+        client
+    }
+
     /// Returns a new client of the journal.
     pub fn journal(&self) -> Client {
         let config = client_config(self.endpoints(), "default");

@@ -4,6 +4,7 @@
 //! `FUNCTION DUMP`, and each key's digest, `PEXPIRETIME` and `XINFO STREAM … FULL`. Writes must have stopped, and both servers must be at
 //! the same offset.
 
+use crate::try_query;
 use redis::Value;
 use redis::aio::MultiplexedConnection;
 use std::collections::BTreeMap;
@@ -29,17 +30,17 @@ struct Key {
 }
 
 async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture> {
-    let digest = redis::cmd("DEBUG").arg("DIGEST").query_async(conn).await?;
-    let functions = redis::cmd("FUNCTION").arg("DUMP").query_async(conn).await?;
+    let digest = try_query(conn, ("DEBUG", "DIGEST")).await?;
+    let functions = try_query(conn, ("FUNCTION", "DUMP")).await?;
     let mut keys = BTreeMap::new();
-    let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(conn).await?;
+    let keyspace: String = try_query(conn, ("INFO", "keyspace")).await?;
     let dbs: Vec<i64> = keyspace
         .lines()
         .filter_map(|l| l.strip_prefix("db")?.split_once(':')?.0.parse().ok())
         .collect();
     for db in dbs {
-        redis::cmd("SELECT").arg(db).query_async::<()>(conn).await?;
-        let names: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query_async(conn).await?;
+        try_query::<()>(conn, ("SELECT", db)).await?;
+        let names: Vec<Vec<u8>> = try_query(conn, ("KEYS", "*")).await?;
         for chunk in names.chunks(500) {
             let mut ask = redis::pipe();
             for name in chunk {
@@ -51,14 +52,7 @@ async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture
                 let expires: i64 = redis::from_redis_value(&answer[0])?;
                 let kind: String = redis::from_redis_value(&answer[1])?;
                 let stream = if kind == "stream" {
-                    let mut ask = redis::cmd("XINFO");
-                    ask.arg("STREAM")
-                        .arg(name)
-                        .arg("FULL")
-                        .arg("COUNT")
-                        .arg(0)
-                        .query_async(conn)
-                        .await?
+                    try_query(conn, ("XINFO", "STREAM", name, "FULL", "COUNT", 0)).await?
                 } else {
                     Value::Nil
                 };
@@ -71,7 +65,7 @@ async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture
             }
         }
     }
-    redis::cmd("SELECT").arg(0).query_async::<()>(conn).await?;
+    try_query::<()>(conn, ("SELECT", 0)).await?;
     Ok(Picture {
         digest,
         functions,

@@ -35,11 +35,12 @@ mod server;
 mod tokens;
 mod usage;
 mod versions;
+mod waits;
 mod watched;
 
 pub use abused::Abused;
 pub use aside::{Aside, Replayed};
-pub use authority::Authority;
+pub use authority::{Authority, sign_with_cluster_ca};
 pub use cell::Cell;
 pub use client_program::ClientProgram;
 pub use cluster::{Component, DevCluster, Options, certificate};
@@ -66,6 +67,10 @@ pub use server::{Server, config_set, connect, info_field, try_connect, try_conne
 pub use tokens::{Outcome, Tokens};
 pub use usage::Usage;
 pub use versions::{bloom, stock};
+pub use waits::{
+    redoubt_until_success, wait_for_key, wait_for_link, wait_for_log, wait_for_log_with_all, wait_for_value,
+    wait_until_confirmed,
+};
 pub use watched::{Watched, memory};
 
 use std::future::Future;
@@ -88,18 +93,6 @@ where
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
-}
-
-/// Waits until the log that `read` returns contains `text`.
-///
-/// # Panics
-/// When `within` has passed. The message contains the log.
-pub async fn wait_for_log(text: &str, within: Duration, read: impl Fn() -> String) {
-    eventually(&format!("a log line with {text:?}"), within, || {
-        let log = read();
-        std::future::ready(ensure(log.contains(text), log))
-    })
-    .await;
 }
 
 /// Returns the number in the environment variable `name`, if the variable is set.

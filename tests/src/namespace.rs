@@ -28,15 +28,8 @@ pub fn isolated() -> Option<PathBuf> {
 pub fn in_private_network() -> bool {
     let wrapper = |_: &Path| {
         let mut command = Command::new("unshare");
-        command.args([
-            "--net",
-            "--mount",
-            "--propagation",
-            "private",
-            "sh",
-            "-c",
-            PRIVATE_NETNS,
-        ]);
+        command.args(["--net", "--mount", "--propagation", "private"]);
+        command.args(["sh", "-c", PRIVATE_NETNS]);
         command
     };
     run_again(wrapper).is_some()

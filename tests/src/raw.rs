@@ -132,6 +132,12 @@ impl Raw {
         assert_eq!(String::from_utf8_lossy(&came), wanted);
     }
 
+    /// Sends one command, and then works like [`Raw::expect`].
+    pub async fn exchange(&mut self, args: &[&[u8]], wanted: &str, within: Duration) {
+        self.send(args).await;
+        self.expect(wanted, within).await;
+    }
+
     /// Asserts that the peer closes the connection `within` the timeout, without sending a byte.
     ///
     /// # Panics

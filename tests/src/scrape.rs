@@ -1,5 +1,6 @@
 //! Reads a program's metrics, as a monitoring system would.
 
+use crate::words_of;
 use std::collections::BTreeMap;
 
 /// The samples of one scrape. Each key is the name and labels as printed: `redoubt_journal_role{role="leader"}`.
@@ -13,14 +14,7 @@ impl Scrape {
     /// When the request fails, or the response is not in the Prometheus text format.
     pub async fn of(address: &str) -> Result<Scrape, String> {
         let mut curl = tokio::process::Command::new("curl");
-        curl.args([
-            "--silent",
-            "--show-error",
-            "--fail",
-            "--http1.1",
-            "--max-time",
-            "10",
-        ]);
+        curl.args(words_of("--silent --show-error --fail --http1.1 --max-time 10"));
         let output = curl.arg(format!("http://{address}/metrics")).output().await;
         let output = output.map_err(|e| format!("curl: {e}"))?;
         if !output.status.success() {

@@ -1,6 +1,6 @@
 //! Starts stock servers for a test, and connects to them.
 
-use crate::query;
+use crate::{query, try_exec, try_query};
 use redis::aio::MultiplexedConnection;
 use redoubt_test_server::ServerProcess;
 use std::path::Path;
@@ -38,7 +38,7 @@ impl Server {
         let server = Server { port, process };
         crate::eventually("the server answers", Duration::from_secs(10), || async {
             let mut conn = try_connect_as(server.port, "", password).await?;
-            redis::cmd("PING").query_async::<String>(&mut conn).await
+            try_query::<String>(&mut conn, "PING").await
         })
         .await;
         server
@@ -75,8 +75,7 @@ pub async fn connect(port: u16) -> MultiplexedConnection {
 /// # Panics
 /// When the server refuses.
 pub async fn config_set(server: &mut MultiplexedConnection, name: &str, value: &str) {
-    let mut set = redis::cmd("CONFIG");
-    let told = set.arg(&["SET", name, value]).exec_async(server).await;
+    let told = try_exec(server, ("CONFIG", "SET", name, value)).await;
     told.unwrap_or_else(|e| panic!("CONFIG SET {name} {value}: {e}"));
 }
 

@@ -1,41 +1,19 @@
 //! Each admin action names its caller in the node's log and in `redoubt events`.
 
-use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
     DevCluster, NodeSet, Options, Program, client_config, connect, eventually, redoubt_in, run,
+    sign_with_cluster_ca, wait_for_log,
 };
 use redoubt_types::{HolderId, JournalName, Offset};
 use serde_json::Value;
-use std::path::Path;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 /// A name that would forge a line and clear the screen.
 const NAME: &str = "ann\nforged\x1b[2J";
-
-/// A certificate of the authority in `dir`.
-fn sign(dir: &Path, name: &str, role: &str) -> ClusterTls {
-    let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap();
-    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca-key.pem")).unwrap());
-    let (mut subject, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
-    subject.distinguished_name.push(DnType::CommonName, name);
-    subject
-        .distinguished_name
-        .push(DnType::OrganizationName, format!("redoubt:{role}"));
-    let certificate = subject.signed_by(&key, &issuer.unwrap()).unwrap();
-    let write = |file: String, text: String| {
-        std::fs::write(dir.join(&file), text).unwrap();
-        Some(dir.join(file))
-    };
-    ClusterTls {
-        cluster_ca: Some(dir.join("ca.pem")),
-        cluster_cert: write(format!("{role}-cert.pem"), certificate.pem()),
-        cluster_key: write(format!("{role}-key.pem"), key.serialize_pem()),
-    }
-}
 
 /// Runs a command, which must end with `code`. Returns its output and its errors.
 async fn says(tls: &ClusterTls, endpoints: &str, command: &str, code: i32) -> (String, String) {
@@ -57,7 +35,8 @@ fn objects(lines: &str) -> Vec<Value> {
 async fn each_action_is_recorded_once_with_its_certificate_and_address() {
     let cluster = DevCluster::start(Options::default().tls(true).cells(2).replicas(0)).await;
     let (dir, endpoints) = (cluster.dir.join("tls"), cluster.endpoints().join(","));
-    let (admin, reader) = (sign(&dir, NAME, "admin"), sign(&dir, "reports", "reader"));
+    let admin = sign_with_cluster_ca(&dir, Some(NAME), "redoubt:admin");
+    let reader = sign_with_cluster_ca(&dir, Some("reports"), "redoubt:reader");
     run(&mut connect(cluster.port("proxy-1")).await, "SET key value").await;
     let export = |file| format!("export {}", cluster.dir.join(file).display());
     for (command, code) in [
@@ -175,10 +154,7 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
         ),
     ] {
         says(&plain, &endpoints, command, 0).await;
-        eventually(shown, SOON, || async {
-            follower.log().contains(shown).then_some(()).ok_or(follower.log())
-        })
-        .await;
+        wait_for_log(shown, SOON, || follower.log()).await;
     }
     let followed = follower.log();
     assert_eq!(followed.matches("create the journal").count(), 1, "{followed}");

@@ -5,8 +5,8 @@ use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
     Program, REDIS_SERVER, Scrape, Server, Tokens, assert_catches, client_config, connect, ensure,
-    eventually, free_address, held, query, redoubt, run, stock, succeeded, summary, try_connect, words_of,
-    write_all_types,
+    env_number, eventually, free_address, held, query, redoubt, run, stock, succeeded, summary, try_connect,
+    try_query, wait_for_log, words_of, write_all_types,
 };
 use redoubt_types::Offset;
 use std::path::Path;
@@ -118,7 +118,7 @@ impl Journal {
 async fn serves(port: u16) -> MultiplexedConnection {
     eventually("the proxy serves", SOON, || async {
         let mut conn = try_connect(port).await?;
-        redis::cmd("PING").query_async::<String>(&mut conn).await?;
+        try_query::<String>(&mut conn, "PING").await?;
         Ok::<_, redis::RedisError>(conn)
     })
     .await
@@ -126,8 +126,7 @@ async fn serves(port: u16) -> MultiplexedConnection {
 
 /// Returns the number of keys that the server holds before the adoption. The keys cycle through all types.
 fn keys() -> usize {
-    let keys = std::env::var("ADOPT_KEYS").ok();
-    keys.map_or(20_000, |n| n.parse().expect("ADOPT_KEYS is a number"))
+    env_number("ADOPT_KEYS").map_or(20_000, |n| n as usize)
 }
 
 async fn fill(conn: &mut MultiplexedConnection, keys: usize) {
@@ -186,11 +185,7 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     let tokens = Tokens::start(server.port, 2, "direct");
     // The proxy waits for an administrator to decide about the server's data.
     let (proxy, port) = journal.proxy(&server, "cell-1");
-    eventually("the proxy refuses what it does not know", SOON, || {
-        let says = proxy.log().contains("redoubt adopt");
-        std::future::ready(if says { Ok(()) } else { Err(proxy.log()) })
-    })
-    .await;
+    wait_for_log("redoubt adopt", SOON, || proxy.log()).await;
     let adopting = journal.adopt(&server);
     eventually("status and monitoring say so", SOON, || async {
         let (status, scrape) = (
@@ -343,7 +338,7 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
         let conn = holder.connect().await;
         eventually("its length is as wrong as before", SOON, || async {
             let mut conn = conn.clone();
-            match redis::cmd("XLEN").arg("stream").query_async(&mut conn).await {
+            match try_query(&mut conn, ("XLEN", "stream")).await {
                 Ok(6_u32) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -368,11 +363,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
     let adopting = journal.adopt(&server);
-    eventually("the journal is level", SOON, || {
-        let says = adopting.log().contains("is level with the server");
-        std::future::ready(if says { Ok(()) } else { Err(adopting.log()) })
-    })
-    .await;
+    wait_for_log("is level with the server", SOON, || adopting.log()).await;
     let (host, port) = journal.replay.split_once(':').unwrap();
     let replica = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", host, port]).await;
     adopting.kill().await;
@@ -382,11 +373,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
 
     for (server, name) in [(&server, "cell-1"), (&replica, "cell-2")] {
         let (proxy, _) = journal.proxy(server, name);
-        eventually("the proxy refuses it", SOON, || {
-            let says = proxy.log().contains("no proxy has served that server yet");
-            std::future::ready(if says { Ok(()) } else { Err(proxy.log()) })
-        })
-        .await;
+        wait_for_log("no proxy has served that server yet", SOON, || proxy.log()).await;
         tokio::time::sleep(Duration::from_secs(4)).await;
         proxy.kill().await;
     }

@@ -1,7 +1,7 @@
 //! Sends bad input to the RESP ports: garbage, oversized lengths and nested arrays. Each input gets a clear error. The cluster under load
 //! loses no write, restarts no process and keeps its memory bounded.
 
-use redoubt_tests::{Abused, Dice, Raw, assert_catches, connect, eventually, info_field};
+use redoubt_tests::{Abused, Dice, Raw, assert_catches, connect, eventually, exec, info_field, query};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -162,8 +162,7 @@ fn catches_replies_that_are_read_ahead_of_clients() {
 /// Connects as a replica and runs the handshake through `REPLCONF`.
 async fn replica(port: u16) -> Raw {
     let mut replica = Raw::connect_small(port).await;
-    replica.send(&[b"PING"]).await;
-    replica.expect("+PONG\r\n", SOON).await;
+    replica.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     let configure: [&[u8]; 5] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
     replica.send(&configure).await;
     replica.expect("+OK\r\n", SOON).await;
@@ -273,18 +272,11 @@ async fn replicas_that_do_not_read_cost_little_memory_and_hold_up_nobody() {
         set.exec_async(&mut proxy).await.unwrap();
     }
     // Meanwhile, a replica that reads still gets the stream.
-    let mut written = redis::cmd("SET");
-    written
-        .arg("written")
-        .arg(1)
-        .exec_async(&mut proxy)
-        .await
-        .unwrap();
+    exec(&mut proxy, ("SET", "written", 1)).await;
     let mut fed = connect(abused.cluster.port("replica-1")).await;
     eventually("the write on a replica that reads", SOON, || async {
         let mut fed = fed.clone();
-        let mut get = redis::cmd("GET");
-        let read: Option<i64> = get.arg("written").query_async(&mut fed).await.unwrap();
+        let read: Option<i64> = query(&mut fed, ("GET", "written")).await;
         read.ok_or("it is not there")
     })
     .await;

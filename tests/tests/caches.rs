@@ -14,8 +14,7 @@ pub(crate) async fn caching(port: u16, key: &str) -> Raw {
     reader.begins("%7\r\n", SOON).await;
     reader.send(&[b"CLIENT", b"TRACKING", b"ON"]).await;
     reader.expect("+OK\r\n", SOON).await;
-    reader.send(&[b"GET", key.as_bytes()]).await;
-    reader.expect("_\r\n", SOON).await;
+    reader.exchange(&[b"GET", key.as_bytes()], "_\r\n", SOON).await;
     reader
 }
 
@@ -34,8 +33,7 @@ async fn a_write_is_acknowledged_only_when_caches_have_heard_of_it() {
         let port = cluster.port("proxy-1");
         let mut reader = caching(port, "k").await;
         let mut writer = Raw::connect(port).await;
-        writer.send(&[b"PING"]).await;
-        writer.expect("+PONG\r\n", SOON).await;
+        writer.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
         // Keep the reader's task from running, as a busy machine would.
         late.hold();
         writer.send(&[b"SET", b"k", b"new"]).await;

@@ -4,7 +4,7 @@ use crate::feed::{Feed, KEY, field_times, let_short_times_end, write};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Dice, Options, Server, assert_catches, connect, ensure, eventually, exec, query, run, stock,
-    wait_for_log, write_all_types,
+    wait_for_log, wait_for_value, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,12 +28,7 @@ async fn get(conn: &mut MultiplexedConnection, key: &str) -> Option<String> {
 /// Waits until the target has `value` under `key`.
 async fn has(feed: &Feed, key: &str, value: &str) {
     let target = feed.server.connect().await;
-    eventually("an effect on the target", SOON, || async {
-        let mut target = target.clone();
-        let found = get(&mut target, key).await;
-        ensure(found.as_deref() == Some(value), format!("{found:?}"))
-    })
-    .await;
+    wait_for_value(&target, key, value, SOON).await;
 }
 
 /// Several clients that send random commands.

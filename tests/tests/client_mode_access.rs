@@ -2,8 +2,8 @@
 
 use crate::feed::Feed;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, assert_equal, connect, eventually, free_base, query, run,
-    try_connect_as, write_all_types,
+    Authority, DevCluster, Options, Server, assert_equal, connect, free_base, query, run, try_connect_as,
+    wait_for_log_with_all, words_of, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -35,14 +35,8 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
     let tls_port = (free_base() + 301).to_string();
     let mut args = vec!["--enable-debug-command", "local", "--unixsocket", socket];
     args.extend(["--tls-port", &tls_port, "--tls-auth-clients", "yes"]);
-    args.extend([
-        "--tls-ca-cert-file",
-        &ca,
-        "--tls-cert-file",
-        &cert,
-        "--tls-key-file",
-        &key,
-    ]);
+    let line = format!("--tls-ca-cert-file {ca} --tls-cert-file {cert} --tls-key-file {key}");
+    args.extend(words_of(&line));
     args.extend(["--user", "feeder", "on", ">p@ss:word"]);
     args.extend(RIGHTS.split_ascii_whitespace());
     let server = Server::start_with_password(Path::new("redis-server"), &args, PASSWORD).await;
@@ -87,12 +81,7 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
 
     // The replay rejects a server whose certificate comes from another authority.
     let replay = feed.start(&with_ca(&stranger));
-    eventually("it says why", SOON, || {
-        let log = replay.log();
-        let told = log.contains("can't be reached") && log.contains("certificate");
-        std::future::ready(if told { Ok(()) } else { Err(log) })
-    })
-    .await;
+    wait_for_log_with_all(&["can't be reached", "certificate"], SOON, || replay.log()).await;
     replay.kill().await;
     let (content, log) = feed.run(&["--until-tail"]).await;
     assert!(!content && log.contains("--into-ca"), "{log}");

@@ -4,7 +4,8 @@
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    Program, client_config, eventually, free_address, redoubt, succeeded, take_over_and_write,
+    Program, client_config, eventually, free_address, redoubt, redoubt_until_success, succeeded,
+    take_over_and_write,
 };
 use std::time::Duration;
 
@@ -47,13 +48,7 @@ impl Node {
         let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &self.address]).await;
         assert_eq!(code, 0, "{out}{err}");
         let id = out.trim().rsplit(' ').next().expect("the cluster's id");
-        eventually("a leader", Duration::from_secs(20), || async {
-            match redoubt(&["status", "--endpoints", &self.address]).await {
-                (0, ..) => Ok(()),
-                (_, out, err) => Err(out + &err),
-            }
-        })
-        .await;
+        redoubt_until_success(&["status", "--endpoints", &self.address], Duration::from_secs(20)).await;
         id.to_owned()
     }
 

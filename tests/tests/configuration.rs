@@ -3,7 +3,7 @@
 
 mod keys;
 
-use redoubt_tests::{Program, binary, eventually, free_address, redoubt};
+use redoubt_tests::{Program, binary, free_address, redoubt, redoubt_until_success};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
@@ -119,20 +119,8 @@ async fn one_file_serves_a_node_its_bootstrap_and_whoever_asks() {
     let file = written(&dir, &text);
     let log = dir.path().join("log");
     let _node = Program::start("redoubt-journal", &["--config", &file], Path::new(&log));
-    eventually("a cluster", Duration::from_secs(20), || async {
-        match redoubt(&["bootstrap", "--config", &file]).await {
-            (0, ..) => Ok(()),
-            (_, out, err) => Err(out + &err),
-        }
-    })
-    .await;
-    let out = eventually("a leader", Duration::from_secs(20), || async {
-        match redoubt(&["--config", &file, "status"]).await {
-            (0, out, _) => Ok(out),
-            (_, out, err) => Err(out + &err),
-        }
-    })
-    .await;
+    redoubt_until_success(&["bootstrap", "--config", &file], Duration::from_secs(20)).await;
+    let out = redoubt_until_success(&["--config", &file, "status"], Duration::from_secs(20)).await;
     let view: serde_json::Value = serde_json::from_str(&out).expect("an object, as [cli] says");
     assert_eq!(view["nodes"][0]["name"], "of-the-file");
     let (_, out, _) = redoubt(&["--config", &file, "status", "--output", "table"]).await;

@@ -1,9 +1,7 @@
 //! No client sees a write that could still be lost.
 
 use crate::hunt::{Plan, hunt};
-use redoubt_tests::{
-    DevCluster, Options, Raw, assert_catches, connect, ensure, env_number, eventually, query,
-};
+use redoubt_tests::{DevCluster, Options, Raw, assert_catches, connect, env_number, wait_for_value};
 use std::time::{Duration, SystemTime};
 
 const SOON: Duration = Duration::from_secs(20);
@@ -11,18 +9,12 @@ const SOON: Duration = Duration::from_secs(20);
 /// Waits until the master holds `value` under `key`, which shows that it executed the command.
 async fn executed(cluster: &DevCluster, key: &str, value: &str) {
     let master = connect(cluster.port("master-1")).await;
-    eventually("execution by the master", SOON, || async {
-        let mut master = master.clone();
-        let held: Option<String> = query(&mut master, ("GET", key)).await;
-        ensure(held.as_deref() == Some(value), format!("{held:?}"))
-    })
-    .await;
+    wait_for_value(&master, key, value, SOON).await;
 }
 
 async fn client(cluster: &DevCluster) -> Raw {
     let mut client = Raw::connect(cluster.port("proxy-1")).await;
-    client.send(&[b"PING"]).await;
-    client.expect("+PONG\r\n", SOON).await;
+    client.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     client
 }
 
@@ -37,8 +29,7 @@ async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
     .await;
     let (mut writer, mut reader) = (client(&cluster).await, client(&cluster).await);
     let (mut subscriber, mut multi) = (client(&cluster).await, client(&cluster).await);
-    writer.send(&[b"SET", b"k", b"old"]).await;
-    writer.expect("+OK\r\n", SOON).await;
+    writer.exchange(&[b"SET", b"k", b"old"], "+OK\r\n", SOON).await;
     subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
     subscriber
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
@@ -94,8 +85,7 @@ async fn past_the_deadline_the_reader_is_closed_and_shown_nothing() {
     cluster.set_quorum_stopped(false);
     // The write was never acknowledged, so it may or may not survive. A read now returns only durable data.
     let mut later = client(&cluster).await;
-    later.send(&[b"GET", b"k"]).await;
-    later.expect("$3\r\nnew\r\n", SOON).await;
+    later.exchange(&[b"GET", b"k"], "$3\r\nnew\r\n", SOON).await;
     cluster.down().await;
 }
 

@@ -4,8 +4,8 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     Aside, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_catches, assert_equal, connect, ensure, eventually, info_field, run, succeeded, try_query,
-    wait_equal, words_of, write_all_types,
+    assert_catches, assert_equal, connect, ensure, env_number, eventually, info_field, run, succeeded,
+    try_query, wait_equal, words_of, write_all_types,
 };
 use redoubt_types::{Base, BaseName};
 use std::path::Path;
@@ -183,8 +183,7 @@ async fn at_rest(cluster: &DevCluster, servers: &mut [MultiplexedConnection]) ->
 }
 
 fn rounds() -> u32 {
-    let rounds = std::env::var("FOLDS").ok();
-    rounds.map_or(3, |n| n.parse().expect("FOLDS is a number"))
+    env_number("FOLDS").map_or(3, |n| n as u32)
 }
 
 #[tokio::test]
@@ -234,8 +233,7 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
     }
     cluster.dev("start", "replica-1").await;
     let acked = tokens.acked();
-    let master = cluster.kill("master-1");
-    cluster.restarted("master-1", master).await;
+    cluster.kill_all(&["master-1"]).await;
     tokens.progress(200, Duration::from_secs(60)).await;
     println!("served again after {acked} acknowledgements");
     drop(load);
@@ -320,8 +318,7 @@ async fn assert_bases_are_whole(cluster: &DevCluster) {
 
 /// Returns the number of kills, as [`rounds`] does for compactions.
 fn kills() -> u32 {
-    let kills = std::env::var("FOLD_KILLS").ok();
-    kills.map_or(5, |n| n.parse().expect("FOLD_KILLS is a number"))
+    env_number("FOLD_KILLS").map_or(5, |n| n as u32)
 }
 
 #[tokio::test]

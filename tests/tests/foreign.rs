@@ -34,7 +34,7 @@ async fn set(conn: &mut MultiplexedConnection, key: &str, value: &str) {
 async fn first_read(port: u16) -> Option<String> {
     eventually("service", AGAIN, || async {
         let mut conn = try_connect(port).await?;
-        redis::cmd("GET").arg("k").query_async(&mut conn).await
+        try_query(&mut conn, ("GET", "k")).await
     })
     .await
 }

@@ -1,6 +1,6 @@
 //! HAProxy in front of two cells, with the configuration that docs/high-availability.md gives.
 
-use redoubt_tests::{DevCluster, Options, Program, ensure, eventually, free_port, try_connect};
+use redoubt_tests::{DevCluster, Options, Program, ensure, eventually, free_port, try_connect, try_query};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ async fn counts(port: u16) -> i64 {
     eventually("a write through HAProxy", SOON, || async {
         let mut conn = try_connect(port).await.map_err(|e| e.to_string())?;
         let counted = tokio::time::timeout(Duration::from_secs(2), async {
-            redis::cmd("INCR").arg("n").query_async::<i64>(&mut conn).await
+            try_query::<i64>(&mut conn, ("INCR", "n")).await
         });
         counted
             .await

@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, Raw, Tokens, assert_catches, config_set, connect, contains, eventually, info_field,
-    query, served, try_connect,
+    query, served, try_connect, try_query,
 };
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ async fn quickly_busy_with(options: Options) -> DevCluster {
 async fn is_busy(master: redis::aio::MultiplexedConnection) {
     eventually("a busy server", SOON, || async {
         let mut master = master.clone();
-        match redis::cmd("PING").query_async::<String>(&mut master).await {
+        match try_query::<String>(&mut master, "PING").await {
             Err(e) if e.code() == Some("BUSY") => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -47,8 +47,7 @@ async fn is_busy(master: redis::aio::MultiplexedConnection) {
 /// Starts the busy script through the proxy, and returns once the server reports that it is busy.
 async fn start_script(cluster: &DevCluster, key: &[u8]) -> (Raw, Instant) {
     let mut scripts = Raw::connect(cluster.port("proxy-1")).await;
-    scripts.send(&[b"PING"]).await;
-    scripts.expect("+PONG\r\n", SOON).await;
+    scripts.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     let master = connect(cluster.port("master-1")).await;
     let began = Instant::now();
     scripts
@@ -64,8 +63,7 @@ async fn h11_a_busy_script_delays_nobodys_refusal_and_ends_no_session() {
         let before = cluster.epoch().await;
         let port = cluster.port("proxy-1");
         let mut reader = Raw::connect(port).await;
-        reader.send(&[b"PING"]).await;
-        reader.expect("+PONG\r\n", SOON).await;
+        reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
 
         let (mut scripts, began) = start_script(&cluster, b"busy:1").await;
         let mut comes = Raw::connect(port).await;
@@ -161,12 +159,10 @@ async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
     client.expect("+OK\r\n", SOON).await;
     client.send(&[b"SET", b"k", b"v"]).await;
     let mut ends = Raw::connect(port).await;
-    ends.send(&[b"CLIENT", b"UNPAUSE"]).await;
-    ends.expect("+OK\r\n", SOON).await;
+    ends.exchange(&[b"CLIENT", b"UNPAUSE"], "+OK\r\n", SOON).await;
     client.expect("+OK\r\n", SOON).await;
     // In a transaction, a refusal acts like any other error: the whole transaction is aborted.
-    client.send(&[b"MULTI"]).await;
-    client.expect("+OK\r\n", SOON).await;
+    client.exchange(&[b"MULTI"], "+OK\r\n", SOON).await;
     client.send(&[b"FAILOVER"]).await;
     assert!(client.read(SOON).await.is_some_and(|a| a.starts_with(b"-ERR ")));
     client.send(&[b"EXEC"]).await;
@@ -214,12 +210,7 @@ async fn h11_a_capture_link_killed_from_outside_goes_on_at_the_next_byte() {
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
     let mut master = connect(cluster.port("master-1")).await;
     for _ in 0..5 {
-        let mut kill = redis::cmd("CLIENT");
-        let killed: u64 = kill
-            .arg(&["KILL", "TYPE", "replica"])
-            .query_async(&mut master)
-            .await
-            .unwrap();
+        let killed: u64 = query(&mut master, ("CLIENT", "KILL", "TYPE", "replica")).await;
         assert_eq!(killed, 1, "capture is the master's only replica");
         tokens.progress(50, Duration::from_secs(20)).await;
     }
@@ -265,11 +256,9 @@ async fn h11_whoever_comes_can_end_a_script_that_does_not_end() {
             killer.send(&[b"HELLO", b"3"]).await;
             killer.begins("%7\r\n", SOON).await;
         }
-        killer.send(&[b"SCRIPT", b"KILL"]).await;
-        killer.expect("+OK\r\n", SOON).await;
+        killer.exchange(&[b"SCRIPT", b"KILL"], "+OK\r\n", SOON).await;
         script.begins("-ERR ", SOON).await;
-        killer.send(&[b"SET", b"k", b"v"]).await;
-        killer.expect("+OK\r\n", SOON).await;
+        killer.exchange(&[b"SET", b"k", b"v"], "+OK\r\n", SOON).await;
     }
     assert_eq!(cluster.epoch().await, before, "the session ended");
     cluster.down().await;

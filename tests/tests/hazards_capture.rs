@@ -3,7 +3,7 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Marker, Options, Raw, Tokens, assert_catches, config_set, connect, ensure, eventually, exec,
-    info_field, query, try_exec, wait_equal,
+    info_field, query, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
@@ -13,12 +13,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Suspends the proxy and kills the capture link, so that the proxy can't reconnect yet.
 async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
     cluster.signal("proxy-1", Signal::STOP);
-    let mut kill = redis::cmd("CLIENT");
-    let killed: u64 = kill
-        .arg(&["KILL", "TYPE", "replica"])
-        .query_async(master)
-        .await
-        .unwrap();
+    let killed: u64 = query(master, ("CLIENT", "KILL", "TYPE", "replica")).await;
     assert_eq!(killed, 1, "capture is the master's only replica");
     eventually("the master has no replica", SOON, || async {
         let mut master = master.clone();
@@ -37,8 +32,7 @@ async fn cut_capture(cluster: &DevCluster, master: &mut MultiplexedConnection) {
 async fn flood(master: &mut MultiplexedConnection, megabytes: usize) {
     let value = vec![b'x'; 64 << 10];
     for n in 0..megabytes * 16 {
-        let told = try_exec(master, ("SET", format!("direct:{n}"), &value)).await;
-        told.expect("SET");
+        exec(master, ("SET", format!("direct:{n}"), &value)).await;
     }
 }
 
@@ -54,8 +48,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
     let mut master = connect(cluster.port("master-1")).await;
     // Read a value that will be lost. The read's barrier is delayed.
     let mut reader = Raw::connect(port).await;
-    reader.send(&[b"PING"]).await;
-    reader.expect("+PONG\r\n", SOON).await;
+    reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     fence.hold();
     exec(&mut master, ("SET", "direct:0", "dirty")).await;
     reader.send(&[b"GET", b"direct:0"]).await;

@@ -76,13 +76,7 @@ async fn h04_a_leader_whose_disk_is_full_hands_over_and_data_goes_on() {
     assert_eq!(tokens.broken(), 0, "a client noticed");
     assert_eq!(cluster.component(&leader).pid, pid, "it did not stay up");
     std::fs::remove_file(&switch).unwrap();
-    eventually("room", SOON, || async {
-        match cluster.log(&leader).contains("there is room on the disk again") {
-            true => Ok(()),
-            false => Err("not yet"),
-        }
-    })
-    .await;
+    wait_for_log("there is room on the disk again", SOON, || cluster.log(&leader)).await;
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
     cluster.down().await;

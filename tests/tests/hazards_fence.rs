@@ -4,7 +4,7 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Forward, Marker, Options, Program, Raw, Server, assert_catches, connect, ensure, eventually,
-    exec, info_field, try_connect, try_exec, wait_equal,
+    exec, info_field, try_connect, try_exec, try_query, wait_equal, wait_for_key, wait_for_log_with_all,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -24,35 +24,14 @@ async fn cluster_with(pauses: &[&Marker], args: Vec<(&'static str, String)>) -> 
     DevCluster::start(options).await
 }
 
-/// Returns a connected client that has written `k`.
-async fn client_of(cluster: &DevCluster) -> Raw {
-    let mut client = Raw::connect(cluster.port("proxy-1")).await;
-    client.send(&[b"SET", b"k", b"v"]).await;
-    client.expect("+OK\r\n", SOON).await;
-    client
-}
-
 async fn set(server: &mut MultiplexedConnection, key: &str, bytes: usize) {
     let value = vec![b'x'; bytes];
-    let told = redis::cmd("SET").arg(key).arg(value).exec_async(server).await;
-    told.expect("SET");
-}
-
-async fn until_there(server: &MultiplexedConnection, key: &str) {
-    eventually(key, SOON, || async {
-        let mut server = server.clone();
-        let there: redis::RedisResult<bool> = redis::cmd("EXISTS").arg(key).query_async(&mut server).await;
-        match there {
-            Ok(true) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    exec(server, ("SET", key, value)).await;
 }
 
 /// Waits until `key` is on the replica, which proves that it is in the journal.
 async fn journalled(cluster: &DevCluster, key: &str) {
-    until_there(&connect(cluster.port("replica-1")).await, key).await;
+    wait_for_key(&connect(cluster.port("replica-1")).await, key, SOON).await;
 }
 
 /// Waits until the proxy serves again by itself, `key` holds `value`, and master and replica are equal.
@@ -61,7 +40,7 @@ async fn serves_again(cluster: &DevCluster, key: &str, value: &str) {
     eventually("service", AGAIN, || async {
         let mut conn = try_connect(port).await?;
         try_exec(&mut conn, ("SET", "again", "1")).await?;
-        let read: Option<String> = redis::cmd("GET").arg(key).query_async(&mut conn).await?;
+        let read: Option<String> = try_query(&mut conn, ("GET", key)).await?;
         assert_eq!(read.as_deref(), Some(value), "{key}");
         redis::RedisResult::Ok(())
     })
@@ -71,23 +50,21 @@ async fn serves_again(cluster: &DevCluster, key: &str, value: &str) {
 }
 
 async fn replicaof(server: &mut MultiplexedConnection, host: &str, port: &str) {
-    let told = try_exec(server, ("REPLICAOF", host, port)).await;
-    told.expect("REPLICAOF");
+    exec(server, ("REPLICAOF", host, port)).await;
 }
 
 #[tokio::test]
 async fn h09_a_server_restarted_between_a_reply_and_its_fence_releases_nothing() {
     let fence = Marker::new("pause_before_fence");
     let mut cluster = cluster_with(&[&fence], Vec::new()).await;
-    let mut client = client_of(&cluster).await;
+    let mut client = cluster.client_with_key(SOON).await;
     fence.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
     journalled(&cluster, "held").await;
     client
         .stays_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
-    let killed = cluster.kill("master-1");
-    cluster.restarted("master-1", killed).await;
+    cluster.kill_all(&["master-1"]).await;
     fence.let_go();
     client
         .closes_without_a_byte(SOON, "a reply of a process that is gone")
@@ -111,7 +88,7 @@ async fn h09_a_server_told_replicaof_and_no_one_from_outside_releases_nothing() 
         Marker::new("pause_before_attach"),
     );
     let mut cluster = cluster_with(&[&fence, &attach], Vec::new()).await;
-    let mut client = client_of(&cluster).await;
+    let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     // The barrier alone must detect the change. The role change also cuts capture's link, so hold capture back.
@@ -153,7 +130,7 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     // The lease outlasts this test, so only the replid keeps the reply back.
     let lease = vec![("proxy", "--lease-ms=20000".to_owned())];
     let mut cluster = cluster_with(&[&fence, &attach], lease).await;
-    let mut client = client_of(&cluster).await;
+    let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let other = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
     let mut elsewhere = other.connect().await;
@@ -171,12 +148,12 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
         cluster.signal(&node.name, Signal::STOP);
     }
     client.send(&[b"SET", b"held", b"1"]).await;
-    until_there(&master, "held").await;
+    wait_for_key(&master, "held", SOON).await;
     // Give the master another server's history, at an offset that the journal committed long ago.
     replicaof(&mut master, "127.0.0.1", &other.port.to_string()).await;
-    until_there(&master, "seed").await;
+    wait_for_key(&master, "seed", SOON).await;
     set(&mut elsewhere, "elsewhere", 8 << 10).await;
-    until_there(&master, "elsewhere").await;
+    wait_for_key(&master, "elsewhere", SOON).await;
     replicaof(&mut master, "NO", "ONE").await;
     fence.let_go();
     client
@@ -188,15 +165,14 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     attach.let_go();
 
     // The server now holds foreign data, so the proxy refuses it and leaves it unchanged. After a restart it is fed.
-    eventually("the refusal", AGAIN, || async {
-        let log = cluster.log("proxy-1");
-        let told = log.contains("the journal knows neither replid") && log.contains("--replicaof");
-        if told { Ok(()) } else { Err(log) }
-    })
+    wait_for_log_with_all(
+        &["the journal knows neither replid", "--replicaof"],
+        AGAIN,
+        || cluster.log("proxy-1"),
+    )
     .await;
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
-    let killed = cluster.kill("master-1");
-    cluster.restarted("master-1", killed).await;
+    cluster.kill_all(&["master-1"]).await;
     serves_again(&cluster, "k", "v").await;
     cluster.down().await;
 }
@@ -212,7 +188,7 @@ fn catches_a_write_acknowledged_by_another_history() {
 #[tokio::test]
 async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    drop(client_of(&cluster).await);
+    drop(cluster.client_with_key(SOON).await);
     cluster.dev("stop", "proxy-1").await;
     // Start a proxy whose upstream address can be pointed at another server.
     let forward = Forward::start(cluster.port("master-1")).await;
@@ -229,8 +205,7 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
     let proxy = Program::start("redoubt-proxy", &args, &logs.path().join("proxy.log"));
     eventually("the proxy listens", SOON, || try_connect(port)).await;
     let mut served = Raw::connect(port).await;
-    served.send(&[b"GET", b"k"]).await;
-    served.expect("$1\r\nv\r\n", AGAIN).await;
+    served.exchange(&[b"GET", b"k"], "$1\r\nv\r\n", AGAIN).await;
 
     let other = Server::start(&[]).await;
     let mut wrong = other.connect().await;
@@ -247,7 +222,7 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
     forward.lead_to(cluster.port("master-1"));
     eventually("service", AGAIN, || async {
         let mut conn = try_connect(port).await?;
-        let read: String = redis::cmd("GET").arg("k").query_async(&mut conn).await?;
+        let read: String = try_query(&mut conn, ("GET", "k")).await?;
         assert_eq!(read, "v");
         redis::RedisResult::Ok(())
     })
@@ -275,7 +250,7 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
     // The master will also connect to the proxy. On another thread, the proxy's refusal could end the failover before the client's barrier.
     let one_thread = vec![("proxy", "--threads=1".to_owned())];
     let mut cluster = cluster_with(&[&fence, &attach], one_thread).await;
-    let mut client = client_of(&cluster).await;
+    let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     fence.hold();
     attach.hold();
@@ -303,7 +278,7 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         .await;
     attach.let_go();
     // Abort the failover, unless it has already ended.
-    let ended = redis::cmd("FAILOVER").arg("ABORT").exec_async(&mut master).await;
+    let ended = try_exec(&mut master, ("FAILOVER", "ABORT")).await;
     println!("FAILOVER ABORT: {ended:?}");
     serves_again(&cluster, "held", "1").await;
     cluster.down().await;

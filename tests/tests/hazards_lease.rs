@@ -4,7 +4,7 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_tests::{
     DevCluster, Marker, Options, Raw, assert_catches, config_set, connect, eventually, take_over_and_write,
-    try_connect, wait_equal,
+    try_connect, try_query, wait_equal, wait_for_log_with_all,
 };
 use redoubt_types::JournalName;
 use rustix::process::Signal;
@@ -36,8 +36,7 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     let mut reader = Raw::connect(port).await;
     reader.send(&[b"SET", b"k", b"old"]).await;
     reader.expect("+OK\r\n", DEADLINE).await;
-    reader.send(&[b"GET", b"k"]).await;
-    reader.expect("$3\r\nold\r\n", DEADLINE).await;
+    reader.exchange(&[b"GET", b"k"], "$3\r\nold\r\n", DEADLINE).await;
 
     let (proxy, stopped) = (cluster.signal("proxy-1", Signal::STOP), Instant::now());
     assert!(reader.send(&[b"GET", b"k"]).await);
@@ -60,21 +59,17 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     reader
         .closes_without_a_byte(Duration::from_secs(20), "a read under an epoch that was fenced")
         .await;
-    eventually(
-        "the proxy learns that it is fenced",
+    wait_for_log_with_all(
+        &["the session ended", "fenced: epoch"],
         Duration::from_secs(5),
-        || async {
-            let log = cluster.log("proxy-1");
-            let told = log.contains("the session ended") && log.contains("fenced: epoch");
-            if told { Ok(()) } else { Err(log) }
-        },
+        || cluster.log("proxy-1"),
     )
     .await;
 
     // The proxy acquires the next epoch by itself, and reads then return the other cell's write.
     eventually("a read through the proxy", Duration::from_secs(60), || async {
         let mut conn = try_connect(port).await?;
-        let read: String = redis::cmd("GET").arg("k").query_async(&mut conn).await?;
+        let read: String = try_query(&mut conn, ("GET", "k")).await?;
         assert_eq!(read, "new");
         redis::RedisResult::Ok(())
     })

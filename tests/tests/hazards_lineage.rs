@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, assert_catches, connect, ensure, eventually, exec, info_field, try_connect,
-    wait_equal,
+    try_query, wait_equal,
 };
 use redoubt_types::{Lineage, Offset};
 use std::time::Duration;
@@ -30,7 +30,7 @@ async fn written_and_fed(cluster: &DevCluster, key: &str) {
     let port = cluster.port("replica-1");
     eventually(&format!("{key} on the replica"), SOON, || async move {
         let mut replica = try_connect(port).await.map_err(|e| e.to_string())?;
-        let there: redis::RedisResult<bool> = redis::cmd("EXISTS").arg(key).query_async(&mut replica).await;
+        let there: redis::RedisResult<bool> = try_query(&mut replica, ("EXISTS", key)).await;
         ensure(there == Ok(true), format!("{there:?}"))
     })
     .await;
@@ -45,16 +45,12 @@ async fn written_and_fed(cluster: &DevCluster, key: &str) {
 
 /// Kills the master and waits until it serves again. It only reads meanwhile, so the offset does not move.
 async fn promoted_again(cluster: &DevCluster, replids: usize) {
-    let killed = cluster.kill("master-1");
-    cluster.restarted("master-1", killed).await;
+    cluster.kill_all(&["master-1"]).await;
     eventually("another replid that serves", AGAIN, || async {
         let mut proxy = try_connect(cluster.port("proxy-1"))
             .await
             .map_err(|e| e.to_string())?;
-        let mut get = redis::cmd("GET");
-        let read: String = get
-            .arg("first")
-            .query_async(&mut proxy)
+        let read: String = try_query(&mut proxy, ("GET", "first"))
             .await
             .map_err(|e| e.to_string())?;
         assert_eq!(read, "v");
@@ -99,8 +95,7 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
     );
     written_and_fed(&cluster, "second").await;
     // A replica that had received these bytes under an older replid could not resume after them.
-    let killed = cluster.kill("replay-1");
-    cluster.restarted("replay-1", killed).await;
+    cluster.kill_all(&["replay-1"]).await;
     written_and_fed(&cluster, "third").await;
     promoted_again(&cluster, before + 3).await;
     written_and_fed(&cluster, "fourth").await;

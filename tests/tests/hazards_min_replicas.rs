@@ -2,8 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, assert_catches, connect, ensure, eventually, info_field, query,
-    try_connect, try_exec, wait_equal, wait_for_log,
+    DevCluster, Marker, Options, assert_catches, connect, ensure, eventually, exec, info_field, query,
+    try_connect, try_exec, wait_equal, wait_for_key, wait_for_log,
 };
 use std::time::{Duration, Instant};
 
@@ -30,23 +30,8 @@ async fn start(max_lag: u64, bugs: &'static str) -> DevCluster {
     DevCluster::start(options).await
 }
 
-async fn client_of(cluster: &DevCluster) -> Raw {
-    let mut client = Raw::connect(cluster.port("proxy-1")).await;
-    client.send(&[b"SET", b"k", b"v"]).await;
-    client.expect("+OK\r\n", SOON).await;
-    client
-}
-
 async fn is_there(master: &mut MultiplexedConnection, key: &str) -> bool {
     query(master, ("EXISTS", key)).await
-}
-
-async fn until_there(master: &MultiplexedConnection, key: &str) {
-    eventually(key, SOON, || async {
-        let mut master = master.clone();
-        ensure(is_there(&mut master, key).await, "not there")
-    })
-    .await;
 }
 
 /// Returns the offset that the master last received from capture, and its age in seconds.
@@ -71,7 +56,7 @@ async fn written(master: &mut MultiplexedConnection) -> u64 {
 #[tokio::test]
 async fn h12_a_master_that_wants_replicas_takes_writes_as_long_as_capture_is_up() {
     let mut cluster = start(MAX_LAG, "").await;
-    let mut client = client_of(&cluster).await;
+    let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     for n in 0..2 {
         // Stay idle for longer than the master's maximum lag. There is nothing to commit meanwhile.
@@ -101,7 +86,7 @@ fn catches_a_capture_that_is_silent_when_idle() {
 #[tokio::test]
 async fn h12_the_master_never_hears_of_more_than_is_committed() {
     let mut cluster = start(10, "").await;
-    let mut client = client_of(&cluster).await;
+    let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let described = cluster.journal().describe(SOON).await.expect("a quorum");
     let committed = described.position.tail.get();
@@ -109,7 +94,7 @@ async fn h12_the_master_never_hears_of_more_than_is_committed() {
 
     cluster.set_quorum_stopped(true);
     client.send(&[b"SET", b"waits", b"1"]).await;
-    until_there(&master, "waits").await;
+    wait_for_key(&master, "waits", SOON).await;
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
         let (offset, lag) = heard(&mut master).await;
@@ -151,11 +136,14 @@ fn catches_an_acknowledgement_of_what_was_only_captured() {
 #[tokio::test]
 async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_long() {
     let mut cluster = start(MAX_LAG, "").await;
-    let (mut first, mut second) = (client_of(&cluster).await, client_of(&cluster).await);
+    let (mut first, mut second) = (
+        cluster.client_with_key(SOON).await,
+        cluster.client_with_key(SOON).await,
+    );
     let mut master = connect(cluster.port("master-1")).await;
     cluster.set_quorum_stopped(true);
     first.send(&[b"SET", b"first", b"1"]).await;
-    until_there(&master, "first").await;
+    wait_for_key(&master, "first", SOON).await;
     // This takes a little over twice the maximum lag: capture first stops repeating its acknowledgement, and then the master's own limit
     // passes.
     eventually("the master misses its replica", SOON, || async {
@@ -210,14 +198,13 @@ fn catches_acknowledgements_that_go_on_without_commits() {
 async fn h12_nothing_is_forwarded_while_capture_is_down() {
     let attach = Marker::new("pause_before_attach");
     let mut cluster = start(10, attach.planted()).await;
-    let (mut writer, mut reader) = (client_of(&cluster).await, client_of(&cluster).await);
+    let (mut writer, mut reader) = (
+        cluster.client_with_key(SOON).await,
+        cluster.client_with_key(SOON).await,
+    );
     let mut master = connect(cluster.port("master-1")).await;
     attach.hold();
-    let mut kill = redis::cmd("CLIENT");
-    kill.arg(&["KILL", "TYPE", "replica"])
-        .exec_async(&mut master)
-        .await
-        .expect("CLIENT KILL");
+    exec(&mut master, ("CLIENT", "KILL", "TYPE", "replica")).await;
     wait_for_log("the capture link is cut", SOON, || cluster.log("proxy-1")).await;
     // If the proxy forwarded the write now, the master would refuse it for lack of replicas, or execute it without capture.
     writer.send(&[b"SET", b"held-back", b"1"]).await;

@@ -1,7 +1,7 @@
 //! Tests H8 with real processes: a node restarts with less than the journal has served, and this causes no full sync of a replica.
 
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, try_connect, wait_equal,
+    DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, wait_equal, wait_for_link,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -35,17 +35,7 @@ async fn offset_of(cluster: &DevCluster, replica: &str) -> u64 {
 async fn all_linked(cluster: &DevCluster) {
     for replica in cluster.of_kind("replica") {
         let port = cluster.port(&replica.name);
-        eventually(&format!("the link of {}", replica.name), SOON, || async {
-            let mut conn = try_connect(port).await.map_err(|e| e.to_string())?;
-            match info_field(&mut conn, "replication", "master_link_status")
-                .await
-                .as_str()
-            {
-                "up" => Ok(()),
-                other => Err(other.to_owned()),
-            }
-        })
-        .await;
+        wait_for_link(port, SOON).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Marker, Options, Raw, assert_catches, connect, contains, ensure, eventually, info_field,
-    served, tail_of, take_over_and_write, try_connect, wait_equal,
+    served, tail_of, take_over_and_write, try_connect, try_exec, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -54,7 +54,7 @@ async fn until_served(cluster: &DevCluster) {
     let port = cluster.port("proxy-1");
     eventually("service", AGAIN, || async {
         let mut conn = try_connect(port).await?;
-        redis::cmd("SET").arg(&["again", "1"]).exec_async(&mut conn).await
+        try_exec(&mut conn, ("SET", "again", "1")).await
     })
     .await;
 }

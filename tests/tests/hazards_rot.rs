@@ -2,8 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, flip, served, succeeded,
-    try_exec, wait_equal,
+    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, exec, flip, served,
+    succeeded, wait_equal, wait_for_log_with_all, wait_until_confirmed,
 };
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -21,8 +21,7 @@ fn value(n: usize) -> Vec<u8> {
 
 async fn write_values(proxy: &mut MultiplexedConnection) {
     for n in 0..VALUES {
-        let told = try_exec(proxy, ("SET", format!("v:{n}"), value(n))).await;
-        told.expect("SET");
+        exec(proxy, ("SET", format!("v:{n}"), value(n))).await;
     }
 }
 
@@ -86,13 +85,7 @@ fn catches_reads_that_are_not_verified() {
 
 /// Waits until a quorum confirms the node's tail.
 async fn confirmed(cluster: &DevCluster, address: &str) {
-    eventually("the node", Duration::from_secs(20), || async {
-        match cluster.journal().describe_node(address, true).await {
-            Ok(d) if d.confirmed => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    wait_until_confirmed(&cluster.journal(), address, Duration::from_secs(20)).await;
 }
 
 #[tokio::test]
@@ -238,15 +231,11 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
         flip(&path, at);
     }
     for node in &nodes[..2] {
-        eventually(&node.name, Duration::from_secs(30), || async {
-            let log = cluster.log(&node.name);
-            for told in ["steps aside", "repaired what rotted on this disk"] {
-                if !log.contains(told) {
-                    return Err(format!("{told:?} is missing in {log}"));
-                }
-            }
-            Ok(())
-        })
+        wait_for_log_with_all(
+            &["steps aside", "repaired what rotted on this disk"],
+            Duration::from_secs(30),
+            || cluster.log(&node.name),
+        )
         .await;
         confirmed(&cluster, &node.address).await;
         assert_eq!(

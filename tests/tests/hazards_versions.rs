@@ -7,7 +7,7 @@ use crate::standby::Standby;
 use redoubt_client::Session;
 use redoubt_tests::{
     DevCluster, Options, Server, assert_catches, bloom, connect, eventually, info_field, query, redoubt, run,
-    stock, try_connect, try_exec, wait_equal,
+    stock, try_connect, try_exec, try_query, wait_equal,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -153,11 +153,10 @@ async fn h17_a_server_without_the_journals_module_is_not_promoted() {
     assert!(recorded.ends_with(", module bf 20802"), "{recorded}");
     // The module's commands give the same result on a replica, after a restart of the master, and in a server rebuilt from the journal
     // alone.
-    let killed = cluster.kill("master-1");
-    cluster.restarted("master-1", killed).await;
+    cluster.kill_all(&["master-1"]).await;
     eventually("service again", AGAIN, || async {
         let mut conn = try_connect(cluster.port("proxy-1")).await?;
-        redis::cmd("BF.ADD").arg("f").arg("d").exec_async(&mut conn).await
+        try_exec(&mut conn, ("BF.ADD", "f", "d")).await
     })
     .await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -180,11 +179,7 @@ async fn h17_a_server_without_the_journals_module_is_not_promoted() {
     let standby = Standby::start(&cluster, fit.port, None).await;
     let held = eventually("service by the server that has it", AGAIN, || async {
         let mut conn = try_connect(standby.port).await?;
-        let mut ask = redis::cmd("BF.MEXISTS");
-        ask.arg("f")
-            .arg(&["a", "d", "e"])
-            .query_async::<Vec<bool>>(&mut conn)
-            .await
+        try_query::<Vec<bool>>(&mut conn, ("BF.MEXISTS", "f", "a", "d", "e")).await
     })
     .await;
     assert_eq!(held, [true, true, false]);
@@ -223,8 +218,8 @@ async fn h24_every_server_reads_the_base_that_a_full_sync_begins_with() {
             async move {
                 let mut holds = Vec::new();
                 for db in ["0", "30"] {
-                    redis::cmd("SELECT").arg(db).exec_async(&mut conn).await?;
-                    let k: Option<String> = redis::cmd("GET").arg("k").query_async(&mut conn).await?;
+                    try_exec(&mut conn, ("SELECT", db)).await?;
+                    let k: Option<String> = try_query(&mut conn, ("GET", "k")).await?;
                     holds.extend(k);
                 }
                 if holds == ["v", "v"] {

@@ -9,7 +9,9 @@ mod programs;
 
 use net::{CELLS, Host, NODES, all};
 use programs::{Name, Programs, SERVER, are_well, endpoints};
-use redoubt_tests::{Dice, Did, Operation, Server, eventually, is_linearizable, query, redoubt, succeeded};
+use redoubt_tests::{
+    Dice, Did, Operation, Server, env_number, eventually, is_linearizable, query, redoubt, succeeded,
+};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -296,10 +298,9 @@ async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
     if !redoubt_tests::in_private_network() {
         return;
     }
-    let number = |name: &str| std::env::var(name).ok().map(|n| n.parse::<u64>().unwrap());
-    let rounds = number("HOSTS_ROUNDS").unwrap_or(4);
-    let seed =
-        number("HOSTS_SEED").unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64);
+    let rounds = env_number("HOSTS_ROUNDS").unwrap_or(4);
+    let seed = env_number("HOSTS_SEED")
+        .unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64);
     println!("HOSTS_SEED={seed} HOSTS_ROUNDS={rounds}");
     net::build();
     let mut programs = Programs::start().await;

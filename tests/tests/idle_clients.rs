@@ -20,8 +20,7 @@ async fn clients(cluster: &DevCluster) -> [Raw; 4] {
     subscriber
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
         .await;
-    ordinary.send(&[b"SELECT", b"1"]).await;
-    ordinary.expect("+OK\r\n", SOON).await;
+    ordinary.exchange(&[b"SELECT", b"1"], "+OK\r\n", SOON).await;
     blocked.send(&[b"BLPOP", b"list", b"0"]).await;
     eventually("a blocked client", SOON, || async {
         let count = info_field(&mut master.clone(), "clients", "blocked_clients").await;
@@ -51,8 +50,7 @@ async fn h30_a_cell_that_is_cut_from_the_nodes_closes_caching_clients_subscriber
         cluster.signal(&node.name, Signal::CONT);
     }
     late.expect("+OK\r\n", SOON).await;
-    ordinary.send(&[b"PING"]).await;
-    ordinary.expect("+PONG\r\n", SOON).await;
+    ordinary.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use redoubt_tests::{
     DevCluster, Options, Raw, Tokens, Watched, assert_catches, config_set, ensure, eventually,
+    wait_until_confirmed,
 };
 use redoubt_types::limits::{BACKLOG_BYTES, UNCOMMITTED_BYTES_MAX};
 use std::time::{Duration, Instant};
@@ -236,14 +237,7 @@ async fn a_rolling_restart_costs_no_full_sync() {
         cluster.dev("start", name).await;
         let address = cluster.component(name).address;
         let journal = cluster.journal();
-        eventually(&format!("{name} confirmed again"), SOON, || async {
-            let node = journal
-                .describe_node(&address, true)
-                .await
-                .map_err(|e| e.to_string())?;
-            ensure(node.confirmed, "not confirmed".to_owned())
-        })
-        .await;
+        wait_until_confirmed(&journal, &address, SOON).await;
     }
     tokens.progress(300, SOON).await;
     assert_eq!(tokens.broken(), 0, "a client noticed");

@@ -14,9 +14,7 @@ const PROXY_MAX: usize = 256 * MB;
 
 /// Returns a process's peak memory in bytes.
 fn most(pid: u32) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|l| l.strip_prefix("VmHWM:")).unwrap();
-    line.trim().strip_suffix(" kB").unwrap().parse::<usize>().unwrap() * 1024
+    redoubt_tests::memory(pid, "VmHWM") as usize
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
     NodeSet, Options, Program, Server, certificate, client_config, eventually, free_address, redoubt,
-    succeeded, try_connect_as,
+    succeeded, try_connect_as, try_exec, wait_for_log,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -13,10 +13,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(30);
 
 async fn logged(program: &Program, text: &str) {
-    eventually(text, SOON, || async {
-        program.log().contains(text).then_some(()).ok_or(program.log())
-    })
-    .await;
+    wait_for_log(text, SOON, || program.log()).await;
 }
 
 /// Starts a node on loopback with the certificate that `redoubt certs FLAG HOST` makes. Also returns its address.
@@ -113,7 +110,7 @@ async fn a_compaction_without_the_servers_password_names_the_setting() {
     let proxy = Standby::start_with(&cluster, server.port, None, &["--upstream-password-file", &file]).await;
     eventually("a write", SOON, || async {
         let mut client = try_connect_as(proxy.port, "", "secret").await?;
-        redis::cmd("SET").arg(&["k", "v"]).exec_async(&mut client).await
+        try_exec(&mut client, ("SET", "k", "v")).await
     })
     .await;
     let (code, _, err) = cluster.admin(&["compact"]).await;

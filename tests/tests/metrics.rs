@@ -118,8 +118,7 @@ async fn metrics_follow_writes_folds_and_kills() {
     }
 
     // Kill the master, which starts a new session. Then stop the leader.
-    let master = cluster.kill("master-1");
-    cluster.restarted("master-1", master).await;
+    cluster.kill_all(&["master-1"]).await;
     until(&cluster, "proxy-1", "another session", |seen| {
         seen.value("redoubt_proxy_serving") == 1.0
             && seen.value("redoubt_proxy_sessions_total") == 2.0

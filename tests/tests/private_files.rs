@@ -1,6 +1,6 @@
 //! Other users of a host can read nothing that the programs write, whatever umask the programs inherit.
 
-use redoubt_tests::{Cell, NodeSet, Program, connect, eventually, free_address};
+use redoubt_tests::{Cell, NodeSet, Program, connect, eventually, exec, free_address};
 use rustix::fs::Mode;
 use std::future::ready;
 use std::os::unix::fs::PermissionsExt;
@@ -32,8 +32,7 @@ async fn editlogs_archives_and_exports_are_closed_to_other_users() {
     let cell = Cell::start(&nodes, "default").await;
     cell.serves().await;
     let mut client = connect(cell.port).await;
-    let set = redis::cmd("SET").arg("k").arg("v").exec_async(&mut client).await;
-    set.unwrap();
+    exec(&mut client, ("SET", "k", "v")).await;
     nodes.run(&["export", "--to", "rdb", &text(&rdb)]).await;
     nodes.run(&["export", "--to", "aof", &text(&aof)]).await;
     eventually("an archived object", Duration::from_secs(30), || {

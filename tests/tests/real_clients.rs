@@ -22,8 +22,7 @@ async fn tour(cluster: &DevCluster, program: &str, args: &[&str], parts: &[&str]
     let mut tour = ClientProgram::start(program, &[&[port.as_str()], args].concat());
     let (last, before) = parts.split_last().expect("parts");
     assert_eq!(tour.until("writing", SILENCE).await, before);
-    let old = cluster.kill("proxy-1");
-    cluster.restarted("proxy-1", old).await;
+    cluster.kill_all(&["proxy-1"]).await;
     tour.tell("killed").await;
     assert_eq!(tour.end(SILENCE).await, [*last]);
     assert_journal_holds_what_the_master_does(cluster).await;

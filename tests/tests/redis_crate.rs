@@ -206,8 +206,7 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
         })
         .collect();
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let old = cluster.kill("proxy-1");
-    cluster.restarted("proxy-1", old).await;
+    cluster.kill_all(&["proxy-1"]).await;
     let mut conn = eventually("service", SOON, || redoubt_tests::try_connect(port)).await;
     for writer in writers {
         let acked = timeout(SOON, writer)

@@ -1,7 +1,6 @@
 //! Tests which peers get a server's password, which certificates open a TLS port, and when a standby is offered to readers.
 
 use crate::standby::{Standby, unserved};
-use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_rdb::empty_rdb;
@@ -9,7 +8,7 @@ use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
     DevCluster, Options, Program, Scrape, Server, connect, eventually, free_address, free_port, run,
-    try_connect_as,
+    sign_with_cluster_ca, try_connect_as, try_exec,
 };
 use std::io;
 use std::path::Path;
@@ -52,7 +51,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     let proxy = Standby::start_with(&cluster, server.port, None, &["--upstream-password-file", &file]).await;
     eventually("a write", SOON, || async {
         let mut client = try_connect_as(proxy.port, "", PASSWORD).await?;
-        redis::cmd("SET").arg(&["k", "v"]).exec_async(&mut client).await
+        try_exec(&mut client, ("SET", "k", "v")).await
     })
     .await;
 
@@ -79,27 +78,6 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     assert!(cluster.log("replay-1").contains(warning));
     let metrics = Scrape::of(&replay.metrics.unwrap()).await.unwrap();
     assert_eq!(metrics.value(r#"redoubt_replay_unsafe{setting="listen"}"#), 1.0);
-}
-
-/// Signs a certificate for `organization` with the CA in `dir`.
-fn sign(dir: &Path, organization: &str) -> ClusterTls {
-    let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
-    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca-key.pem")).unwrap());
-    let (mut subject, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
-    subject
-        .distinguished_name
-        .push(DnType::OrganizationName, organization);
-    let cert = subject.signed_by(&key, &issuer.unwrap()).unwrap();
-    let write = |ending: &str, pem: String| {
-        let file = dir.join(format!("{organization}.{ending}"));
-        std::fs::write(&file, pem).unwrap();
-        Some(file)
-    };
-    ClusterTls {
-        cluster_ca: Some(dir.join("ca.pem")),
-        cluster_cert: write("crt", cert.pem()),
-        cluster_key: write("key", key.serialize_pem()),
-    }
 }
 
 async fn ping(tls: &ClusterTls, address: &str) -> io::Result<()> {
@@ -149,7 +127,7 @@ async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
         ("redoubt:Writer", [false, false, true]),
         ("an application", [false, false, true]),
     ] {
-        let tls = sign(&dir, organization);
+        let tls = sign_with_cluster_ca(&dir, None, organization);
         for ((_, address), expected) in ports.iter().zip(expected) {
             assert_eq!(
                 ping(&tls, address).await.is_ok(),

@@ -5,7 +5,7 @@ use crate::services::{SERVICES, SOON, Service, get, logs, words};
 use crate::standby::unserved;
 use redoubt_tests::{
     Authority, ClientProgram, Options, Program, Server, eventually, free_address, free_port, redoubt_in,
-    tail_of, try_connect_as, try_query,
+    tail_of, try_connect_as, try_exec, try_query,
 };
 use std::fs;
 use std::path::Path;
@@ -151,7 +151,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     let proxy = start("proxy", "redoubt-proxy", line, &[]);
     eventually("a write", SOON, || async {
         let mut client = try_connect_as(port, "", SECRET).await?;
-        redis::cmd("SET").arg("k").arg("v").exec_async(&mut client).await
+        try_exec(&mut client, ("SET", "k", "v")).await
     })
     .await;
     assert!(try_connect_as(port, "", "not-hunter2").await.is_err());

@@ -54,7 +54,7 @@ impl Cell {
     async fn client(&self) -> MultiplexedConnection {
         eventually("a client is served", AGAIN, || async {
             let mut client = try_connect_as(self.proxy.port, "", PASSWORD).await?;
-            redis::cmd("PING").query_async::<String>(&mut client).await?;
+            try_query::<String>(&mut client, "PING").await?;
             redis::RedisResult::Ok(client)
         })
         .await

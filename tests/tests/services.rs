@@ -1,6 +1,6 @@
 //! Runs a service without its peers, for tests of its ports and settings.
 
-use redoubt_tests::{Program, ensure, eventually, free_address, redoubt};
+use redoubt_tests::{Program, free_address, redoubt, wait_for_log};
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,10 +52,7 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
 
 /// Waits until the program has logged `text`.
 pub(crate) async fn logs(program: &Program, text: &str) {
-    eventually(text, SOON, || async {
-        ensure(program.log().contains(text), "it is not logged")
-    })
-    .await;
+    wait_for_log(text, SOON, || program.log()).await;
 }
 
 /// Runs `redoubt certs DIR FLAGS`.

@@ -2,7 +2,7 @@
 
 use redoubt_tests::{
     Cell, DevCluster, NodeSet, Options, assert_equal, connect, ensure, eventually, exec, info_field, run,
-    write_all_types,
+    try_query, write_all_types,
 };
 use redoubt_types::Quota;
 use rustix::process::Signal;
@@ -76,7 +76,7 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
         );
     }
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
-    let value = redis::cmd("GET").arg("k").query_async(&mut client).await;
+    let value = try_query(&mut client, ("GET", "k")).await;
     assert_eq!(value, Ok("unreplicated".to_owned()));
 }
 

@@ -1,6 +1,6 @@
 //! Reads from a standby cell may be stale, but are never older than the bound and never show data that could still be lost.
 
-use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, exec, query, try_connect};
+use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, exec, query, try_connect, try_query};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -39,7 +39,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     let (of_master, of_replica) = (port(&cluster, &serving), port(&cluster, &standby));
     let mut replica = eventually("the standby's answer", SOON, || async {
         let mut conn = try_connect(of_replica).await.map_err(|e| e.to_string())?;
-        let read: redis::RedisResult<i64> = redis::cmd("GET").arg("n").query_async(&mut conn).await;
+        let read: redis::RedisResult<i64> = try_query(&mut conn, ("GET", "n")).await;
         read.map(|_| conn).map_err(|e| e.to_string())
     })
     .await;
@@ -73,7 +73,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
         let until = Instant::now() + 3 * AGE_MAX;
         while Instant::now() < until {
             let asked = Instant::now();
-            let read: redis::RedisResult<i64> = redis::cmd("GET").arg("n").query_async(&mut replica).await;
+            let read: redis::RedisResult<i64> = try_query(&mut replica, ("GET", "n")).await;
             match read {
                 Ok(n) => {
                     answered[usize::from(stopped)] += 1;
@@ -96,8 +96,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
         "{answered:?} {refused}"
     );
     eventually("answers again", SOON, || async {
-        let read: redis::RedisResult<i64> =
-            redis::cmd("GET").arg("n").query_async(&mut replica.clone()).await;
+        let read: redis::RedisResult<i64> = try_query(&mut replica.clone(), ("GET", "n")).await;
         read.map_err(|e| e.to_string())
     })
     .await;
@@ -146,8 +145,7 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
     let unsubscribed = "*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n";
     let replies = format!("*2\r\n$4\r\npong\r\n$0\r\n\r\n{unsubscribed}+OK\r\n$1\r\ne\r\n");
     client.expect(&replies, SOON).await;
-    client.send(&[b"GET", b"k"]).await;
-    client.expect("$-1\r\n", SOON).await;
+    client.exchange(&[b"GET", b"k"], "$-1\r\n", SOON).await;
 
     for (command, error) in [
         ("SET", "-ERR 'SET' is no read"),

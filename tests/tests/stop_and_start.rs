@@ -2,8 +2,8 @@
 //! Other tools can rely on cluster.json and on the error messages.
 
 use redoubt_tests::{
-    DevCluster, Options, Server, Tokens, assert_catches, connect, ensure, eventually, exec, info_field,
-    redoubt, run, wait_equal, write_all_types,
+    DevCluster, Options, Server, Tokens, assert_catches, connect, ensure, eventually, exec, query, redoubt,
+    run, wait_equal, wait_for_link, write_all_types,
 };
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -21,8 +21,7 @@ async fn assert_all_there(cluster: &DevCluster, before: &Server) {
     let mut ttl = redis::cmd("TTL");
     let ttl: i64 = ttl.arg("ttl").query_async(&mut proxy).await.unwrap();
     assert!((1..=5000).contains(&ttl), "{ttl}");
-    let mut call = redis::cmd("FCALL");
-    let called: i64 = call.arg("f").arg(0).query_async(&mut proxy).await.unwrap();
+    let called: i64 = query(&mut proxy, ("FCALL", "f", 0)).await;
     assert_eq!(called, 1);
 }
 
@@ -67,8 +66,7 @@ async fn stopped_in_order_under_load_and_started_again_nothing_is_synced_anew() 
         assert_continued(&cluster, &["master-1", "replica-1"]);
         let mut proxy = connect(cluster.port("proxy-1")).await;
         outcome.assert_kept_by(&mut proxy).await;
-        let mut exists = redis::cmd("EXISTS");
-        let there: bool = exists.arg("short").query_async(&mut proxy).await.unwrap();
+        let there: bool = query(&mut proxy, ("EXISTS", "short")).await;
         assert!(!there, "a key outlived its time because nobody ran");
         assert_all_there(&cluster, &cluster.rebuilt().await).await;
     }
@@ -246,14 +244,7 @@ async fn a_component_that_may_not_be_restarted_stays_dead_and_is_shown_as_that()
     assert_eq!(cluster.component("replica-1").pid, None);
     run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     cluster.dev("start", "replica-1").await;
-    eventually("the replica's link", SOON, || async {
-        let mut replica = redoubt_tests::try_connect(cluster.port("replica-1"))
-            .await
-            .map_err(|e| e.to_string())?;
-        let link = info_field(&mut replica, "replication", "master_link_status").await;
-        if link == "up" { Ok(()) } else { Err(link) }
-    })
-    .await;
+    wait_for_link(cluster.port("replica-1"), SOON).await;
     cluster.down().await;
 }
 

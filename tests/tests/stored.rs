@@ -9,8 +9,8 @@
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    NodeSet, Program, client_config, contains, eventually, free_address, redoubt, served, succeeded, summary,
-    take_over_and_write,
+    NodeSet, Program, client_config, contains, eventually, free_address, redoubt, redoubt_until_success,
+    served, succeeded, summary, take_over_and_write, wait_until_confirmed,
 };
 use redoubt_types::HolderId;
 use std::path::Path;
@@ -63,13 +63,7 @@ async fn what_every_released_version_stored_opens_whole() {
             )
         });
         let endpoints = addresses.join(",");
-        eventually("a leader", SOON, || async {
-            match redoubt(&["status", "--endpoints", &endpoints]).await {
-                (0, ..) => Ok(()),
-                (_, out, err) => Err(out + &err),
-            }
-        })
-        .await;
+        redoubt_until_success(&["status", "--endpoints", &endpoints], SOON).await;
         succeeded(redoubt(&["verify", "--endpoints", &endpoints]).await);
         assert_exports(&["--endpoints", &endpoints], &stored).await;
 
@@ -110,13 +104,7 @@ async fn a_directory_of_format_1_gets_named_journals_and_keeps_its_data() {
             b"only in shop"
         ));
         let client = nodes.client("default");
-        eventually("a confirmed copy of `default`", SOON, || async {
-            match client.describe_node(nodes.address(node), true).await {
-                Ok(found) if found.confirmed => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        wait_until_confirmed(&client, nodes.address(node), SOON).await;
     }
     nodes.run(&["verify"]).await;
     assert_exports(&["--endpoints", &nodes.endpoints()], nodes.dir()).await;

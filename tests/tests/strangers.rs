@@ -3,22 +3,17 @@
 use futures_util::future::join_all;
 use redoubt_tests::{
     Cell, Forward, NodeSet, Program, Raw, Server, connect, eventually, free_port, query, redoubt_in,
-    take_over_and_write,
+    take_over_and_write, wait_for_log, words_of,
 };
 use redoubt_types::HolderId;
 use rustix::process::Signal;
-use std::future::ready;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 const SMALL: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 
 async fn logs(program: &Program, words: &str) {
-    eventually(words, SOON, || {
-        let log = program.log();
-        ready(log.contains(words).then_some(()).ok_or(log))
-    })
-    .await;
+    wait_for_log(words, SOON, || program.log()).await;
 }
 
 /// Connects once the port listens, and sends one command.
@@ -233,14 +228,8 @@ async fn compaction_does_not_take_a_stranger_at_a_replicas_address_for_the_repli
     client.expect("+OK\r\n", SOON).await;
     let (compacts, port) = replay(&nodes, &[]);
     let (port, announced) = (port.to_string(), stranger.port.to_string());
-    let _replica = Server::start(&[
-        "--replicaof",
-        "127.0.0.1",
-        &port,
-        "--replica-announce-port",
-        &announced,
-    ])
-    .await;
+    let line = format!("--replicaof 127.0.0.1 {port} --replica-announce-port {announced}");
+    let _replica = Server::start(&words_of(&line)).await;
 
     nodes.run(&["compact", "--timeout", "0s"]).await;
     logs(&compacts, "is not of the journal's lineage").await;

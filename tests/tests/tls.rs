@@ -4,7 +4,9 @@ use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
-use redoubt_tests::{Authority, DevCluster, Options, Server, eventually, exec, free_base, query, wait_equal};
+use redoubt_tests::{
+    Authority, DevCluster, Options, Server, eventually, exec, free_base, query, wait_equal, words_of,
+};
 use rustix::process::Signal;
 use std::path::Path;
 use std::sync::Arc;
@@ -53,43 +55,21 @@ impl Cell {
         let base = free_base();
         let (port, tls_port) = (base + 1, base + 301);
         let tls_port_arg = tls_port.to_string();
-        let mut args = vec![
-            "--replicaof",
-            "127.0.0.1",
-            &replay,
-            "--enable-debug-command",
-            "local",
-        ];
-        args.extend([
-            "--tls-port",
-            &tls_port_arg,
-            "--tls-ca-cert-file",
-            &ca,
-            "--tls-auth-clients",
-            "yes",
-        ]);
+        let line = format!("--replicaof 127.0.0.1 {replay} --enable-debug-command local");
+        let mut args = words_of(&line);
+        let line = format!("--tls-port {tls_port_arg} --tls-ca-cert-file {ca} --tls-auth-clients yes");
+        args.extend(words_of(&line));
         args.extend(["--tls-cert-file", &server_cert, "--tls-key-file", &server_key]);
         let server = Server::start_program(Path::new("redis-server"), &args).await;
         let listen = format!("127.0.0.1:{port}");
-        let mut args = vec![
-            "--tls-listen",
-            &listen,
-            "--tls-cert",
-            &proxy_cert,
-            "--tls-key",
-            &proxy_key,
-            "--tls-client-ca",
-            &ca,
-        ];
-        args.extend([
-            "--upstream-tls",
-            "--upstream-ca",
-            &ca,
-            "--upstream-cert",
-            &link_cert,
-            "--upstream-key",
-            &link_key,
-        ]);
+        let line = format!(
+            "--tls-listen {listen} --tls-cert {proxy_cert} --tls-key {proxy_key} --tls-client-ca {ca}"
+        );
+        let mut args = words_of(&line);
+        let line = format!(
+            "--upstream-tls --upstream-ca {ca} --upstream-cert {link_cert} --upstream-key {link_key}"
+        );
+        args.extend(words_of(&line));
         args.extend(further);
         let upstream = format!("127.0.0.1:{tls_port}");
         let proxy = Standby::start_before(&cluster, &upstream, None, &args).await;

@@ -1,6 +1,6 @@
 //! Tests H27 with real processes: a standby's client never becomes a client of the master that bypasses held replies.
 
-use redoubt_tests::{DevCluster, Options, Raw, connect, eventually};
+use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, try_query};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_se
     .await;
     assert_eq!(announced, [stale.to_string()]);
     let role: Vec<redis::Value> = eventually("an answer to ROLE", SOON, || async {
-        redis::cmd("ROLE").query_async(&mut connect(stale).await).await
+        try_query(&mut connect(stale).await, "ROLE").await
     })
     .await;
     assert_eq!(role[0], redis::Value::BulkString(b"slave".to_vec()));
@@ -39,8 +39,7 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_se
 
     let server = cluster.port(&standby.replace("proxy", "master"));
     let (mut reader, mut subscriber) = (Raw::connect(server).await, Raw::connect(server).await);
-    reader.send(&[b"PING"]).await;
-    reader.expect("+PONG\r\n", SOON).await;
+    reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
     subscriber
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)

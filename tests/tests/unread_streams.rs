@@ -2,8 +2,7 @@
 
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{TailRequest, TailResponse};
-use redoubt_tests::{Cell, NodeSet, Raw, Usage, connect, contains, eventually, served};
-use std::future::ready;
+use redoubt_tests::{Cell, NodeSet, Raw, Usage, connect, contains, served, wait_for_log};
 use std::time::Duration;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
@@ -110,13 +109,8 @@ impl Loaded {
         self.writes_and_reads(2).await;
         let grown = self.memory().saturating_sub(self.memory_before) / MIB;
         assert!(grown < 64, "stalled readers take {grown} MiB");
-        eventually("a closed connection", SOON, || {
-            let log = self.nodes.program(0).log();
-            ready(
-                log.contains("readers have used up their memory")
-                    .then_some(())
-                    .ok_or(log),
-            )
+        wait_for_log("readers have used up their memory", SOON, || {
+            self.nodes.program(0).log()
         })
         .await;
     }

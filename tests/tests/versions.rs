@@ -4,7 +4,7 @@
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
     DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, query, run, stock,
-    succeeded, try_query, wait_equal, write_all_types,
+    succeeded, try_query, wait_equal, wait_for_key, write_all_types,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -112,8 +112,7 @@ async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hp
     tokens.progress(200, SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let run_id = info_field(&mut master, "server", "run_id").await;
-    let killed = cluster.kill("master-1");
-    cluster.restarted("master-1", killed).await;
+    cluster.kill_all(&["master-1"]).await;
     tokens.progress(200, AGAIN).await;
     let outcome = tokens.stop().await;
     let session = cluster.journal().describe(SOON).await.unwrap().writer.session;
@@ -173,14 +172,7 @@ async fn folds_though_no_two_servers_write_the_same(
         }
     }
     command(&mut proxy, &["SET", "last", "1"]).await.unwrap();
-    eventually("the replica has it", SOON, || async {
-        let mut replica = replica.clone();
-        match command(&mut replica, &["EXISTS", "last"]).await {
-            Ok(redis::Value::Int(1)) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    wait_for_key(replica, "last", SOON).await;
     command(replica, &["CONFIG", "SET", "hll-sparse-max-bytes", "0"])
         .await
         .unwrap();
@@ -265,13 +257,7 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
         }
     })
     .await;
-    let mut ask = redis::cmd("HPTTL");
-    let left: Vec<i64> = ask
-        .arg("float")
-        .arg(&["FIELDS", "1", "f"])
-        .query_async(&mut replica)
-        .await
-        .unwrap();
+    let left: Vec<i64> = query(&mut replica, ("HPTTL", "float", "FIELDS", "1", "f")).await;
     let warned = cluster
         .log("proxy-1")
         .contains("after an HINCRBYFLOAT a replica forgets");
@@ -279,7 +265,7 @@ async fn h23_hincrbyfloat(cluster: &DevCluster) {
 }
 
 async fn command(conn: &mut MultiplexedConnection, args: &[&str]) -> redis::RedisResult<redis::Value> {
-    redis::cmd(args[0]).arg(&args[1..]).query_async(conn).await
+    try_query(conn, (args[0], &args[1..])).await
 }
 
 #[test]

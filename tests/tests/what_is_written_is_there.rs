@@ -1,6 +1,8 @@
 //! A write through the proxy can be read back, and reaches the replica and the journal unchanged.
 
-use redoubt_tests::{DevCluster, Options, connect, ensure, exec, info_field, query, wait_equal};
+use redoubt_tests::{
+    DevCluster, Options, connect, ensure, exec, info_field, query, wait_equal, wait_for_value,
+};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -12,12 +14,7 @@ async fn a_write_is_read_back_and_is_on_the_replica() {
     let read: String = query(&mut proxy, ("GET", "greeting")).await;
     assert_eq!(read, "hello");
     let mut replica = connect(cluster.port("replica-1")).await;
-    redoubt_tests::eventually("the write on the replica", Duration::from_secs(5), || async {
-        let mut replica = replica.clone();
-        let read: Option<String> = query(&mut replica, ("GET", "greeting")).await;
-        ensure(read.as_deref() == Some("hello"), format!("{read:?}"))
-    })
-    .await;
+    wait_for_value(&replica, "greeting", "hello", Duration::from_secs(5)).await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut replica).await;
     cluster.down().await;

@@ -3,6 +3,7 @@
 use super::service::{Service, refusal};
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_server::Cluster;
+use redoubt_test_server::unimplemented_calls;
 use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
@@ -50,22 +51,10 @@ impl Cluster for Service {
         Ok(Response::new(v1::BootstrapResponse { refused }))
     }
 
-    async fn join(&self, _: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        Err(Status::unimplemented("the fake cluster keeps its members"))
-    }
-
-    async fn replace_member(
-        &self,
-        _: Request<v1::ReplaceMemberRequest>,
-    ) -> Result<Response<v1::ReplaceMemberResponse>, Status> {
-        Err(Status::unimplemented("the fake cluster keeps its members"))
-    }
-
-    async fn change_member(
-        &self,
-        _: Request<v1::ChangeMemberRequest>,
-    ) -> Result<Response<v1::ChangeMemberResponse>, Status> {
-        Err(Status::unimplemented("the fake cluster keeps its members"))
+    unimplemented_calls! { "the fake cluster keeps its members":
+        join(v1::JoinRequest) -> v1::JoinResponse;
+        replace_member(v1::ReplaceMemberRequest) -> v1::ReplaceMemberResponse;
+        change_member(v1::ChangeMemberRequest) -> v1::ChangeMemberResponse;
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {

@@ -4,7 +4,7 @@ use super::address;
 use super::fault::CELL_PROCESSES;
 use super::world::{INSTANCE, NODES, PORT};
 use crate::lab::{EAST, HOSTS, Host, Lab, PATIENCE, WEST};
-use redoubt_tests::{eventually, redoubt};
+use redoubt_tests::{eventually, redoubt, words_of};
 use serde_json::Value;
 use std::error::Error;
 use std::time::Duration;
@@ -73,16 +73,8 @@ fn check_processes(lab: &Lab) -> Result<Vec<Host>, String> {
 /// Every node votes in the journal, and a writer holds the lease. Returns the writer.
 async fn check_journal(name: &str) -> Result<Host, Box<dyn Error>> {
     let endpoints = NODES.map(|(_, host)| host.at(7100)).join(",");
-    let (code, output, errors) = redoubt(&[
-        "status",
-        "--endpoints",
-        &endpoints,
-        "--journal",
-        name,
-        "--output",
-        "json",
-    ])
-    .await;
+    let line = format!("status --endpoints {endpoints} --journal {name} --output json");
+    let (code, output, errors) = redoubt(&words_of(&line)).await;
     require(code == 0, errors)?;
     let status: Value = serde_json::from_str(&output)?;
     let nodes = status["nodes"].as_array().unwrap().iter();

@@ -37,9 +37,8 @@ async fn a_reader_never_sees_what_is_not_committed() {
 async fn errors_and_pushes_are_held_as_well() {
     let lab = Lab::new().await;
     let (mut writer, mut subscriber) = (lab.client().await, lab.client().await);
-    subscriber.send("SUBSCRIBE c\r\n").await;
     subscriber
-        .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
+        .exchange("SUBSCRIBE c\r\n", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n")
         .await;
     lab.write(&mut writer, "SET k v\r\nINCR k\r\nPUBLISH c m\r\n")
         .await;

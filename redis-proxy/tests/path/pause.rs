@@ -202,9 +202,8 @@ async fn who_may_not_pause_does_not() {
     let (mut one, mut other) = two(&lab).await;
     let mut direct = lab.direct().await;
     direct
-        .send("ACL SETUSER few on nopass ~* +@all -client|kill\r\n")
+        .exchange("ACL SETUSER few on nopass ~* +@all -client|kill\r\n", "+OK\r\n")
         .await;
-    direct.expect("+OK\r\n").await;
     one.send("AUTH few x\r\nCLIENT PAUSE 60000\r\nPING\r\n").await;
     one.expect("+OK\r\n-NOPERM ").await;
     one.line().await;

@@ -2,7 +2,6 @@
 #![allow(
     unreachable_pub,
     dead_code,
-    clippy::expect_used,
     reason = "shared by several test binaries, each of which uses a part; what fails here fails a test"
 )]
 
@@ -42,8 +41,7 @@ async fn journal_at(address: &str) -> JournalClient<Channel> {
 impl Asked {
     pub async fn start() -> Asked {
         let cluster = DevCluster::start(Options::default()).await;
-        let killed = cluster.kill("proxy-1");
-        cluster.restarted("proxy-1", killed).await;
+        cluster.kill_all(&["proxy-1"]).await;
         let abused = Abused::of(cluster, GROWN_MAX).await;
         let leader = abused.cluster.leader().await;
         let journals = abused.cluster.of_kind("journal");

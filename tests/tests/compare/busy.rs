@@ -91,8 +91,7 @@ pub(crate) async fn compare(commands: &[(String, usize)], plain: u16, (proxy, ma
     }
     for (port, mut script) in [plain, proxy].into_iter().zip(scripts) {
         let mut killer = Raw::connect(port).await;
-        killer.send(&[b"SCRIPT", b"KILL"]).await;
-        killer.expect("+OK\r\n", SOON).await;
+        killer.exchange(&[b"SCRIPT", b"KILL"], "+OK\r\n", SOON).await;
         script.begins("-ERR ", SOON).await;
     }
     count

@@ -1,10 +1,4 @@
 //! Helpers for client mode: a target, a random write load, and the comparison with the master.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "part of a test, and what fails in it is a failed test"
-)]
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{

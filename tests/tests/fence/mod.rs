@@ -6,14 +6,11 @@
 //! test finds the end of each token's transaction in that stream.
 #![allow(
     unreachable_pub,
-    clippy::disallowed_methods,
-    clippy::expect_used,
-    clippy::unwrap_used,
     reason = "part of a test binary; what fails here fails a test"
 )]
 
 mod load;
-mod wire;
+pub mod wire;
 
 use bytes::BytesMut;
 use load::{Batch, Effect, When};

@@ -13,9 +13,6 @@
 //! The seed determines all choices (`dice`), but not their timing.
 #![allow(
     unreachable_pub,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    clippy::expect_used,
     reason = "part of a test binary; what fails here fails a test"
 )]
 
@@ -31,8 +28,7 @@ mod wire;
 use board::Board;
 use chaos::Chaos;
 use clients::Client;
-use redoubt_tests::{DevCluster, Options, eventually};
-use redoubt_tests::{Dice, ensure};
+use redoubt_tests::{DevCluster, Dice, Options, ensure, eventually};
 use shapes::Shape;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,5 +1,6 @@
 //! A pipelining connection. It flattens each reply to the leaves of its tree, because the checks don't depend on the nesting.
 
+pub use crate::fence::wire::put;
 use bytes::{Buf, BytesMut};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -143,10 +144,4 @@ impl Line {
         }
         Ok(())
     }
-}
-
-/// Encodes a command and appends it to `to`.
-pub fn put(args: &[&str], to: &mut BytesMut) {
-    let args: Vec<&[u8]> = args.iter().map(|a| a.as_bytes()).collect();
-    redoubt_resp::stream::encode_command(&args, to);
 }

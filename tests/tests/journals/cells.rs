@@ -37,6 +37,5 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
         .await;
     }
     let mut client = Raw::connect(standby.port).await;
-    client.send(&[b"DBSIZE"]).await;
-    client.expect(":0\r\n", SOON).await;
+    client.exchange(&[b"DBSIZE"], ":0\r\n", SOON).await;
 }

@@ -4,7 +4,7 @@ use super::load::{Load, Pace};
 use super::{SOON, names};
 use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, Dice, NodeSet, Program, Server, Tokens, ensure, eventually, query, redoubt, wait_equal,
+    Cell, Dice, NodeSet, Program, Server, Tokens, ensure, eventually, query, redoubt, wait_equal, words_of,
 };
 use rustix::process::Signal;
 use std::path::Path;
@@ -105,16 +105,8 @@ impl CellLoad {
         for node in 0..3 {
             let server = Server::start(&[]).await;
             let (from, into) = (nodes.address(node), server.address());
-            let (code, out, err) = redoubt(&[
-                "rebuild",
-                "--journal",
-                journal,
-                "--endpoints",
-                from,
-                "--into",
-                &into,
-            ])
-            .await;
+            let line = format!("rebuild --journal {journal} --endpoints {from} --into {into}");
+            let (code, out, err) = redoubt(&words_of(&line)).await;
             assert_eq!(code, 0, "{journal} on node {node}: {out}{err}");
             let mut rebuilt = server.connect().await;
             outcome.assert_kept_by(&mut rebuilt).await;
@@ -266,9 +258,7 @@ impl Trial {
 }
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| {
-        value.parse().unwrap_or_else(|e| panic!("{name}: {e}"))
-    })
+    redoubt_tests::env_number(name).map_or(default, |n| n as _)
 }
 
 #[tokio::test]

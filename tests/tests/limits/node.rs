@@ -5,7 +5,7 @@ use crate::services::{LOCAL, SOON, Service, certs, logs, words};
 use redoubt_proto::v1::ListBasesRequest;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_security::limits::LOBBY_MAX;
-use redoubt_tests::{DevCluster, Options, Program, certificate, eventually, try_connect};
+use redoubt_tests::{DevCluster, Options, Program, certificate, eventually, try_connect, try_exec};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -48,7 +48,7 @@ async fn assert_writes_after_restarts(cluster: &DevCluster) {
     }
     eventually("a write", SOON, || async {
         let mut client = try_connect(cluster.port("proxy-1")).await?;
-        redis::cmd("SET").arg("k").arg("v").exec_async(&mut client).await
+        try_exec(&mut client, ("SET", "k", "v")).await
     })
     .await;
     assert!(cluster.log("journal-1").contains("waiting to be admitted"));

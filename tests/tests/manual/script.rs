@@ -5,7 +5,7 @@
 
 use super::exceptions;
 use super::page::{Page, root};
-use redoubt_tests::binary;
+use redoubt_tests::{binary, words_of};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -26,15 +26,9 @@ pub(super) fn follow(page: &Page) {
     let clients = std::env::var_os("REDOUBT_CLIENTS_DIR")
         .map_or_else(|| programs.with_file_name("clients"), PathBuf::from);
     let output = Command::new("unshare")
-        .args([
-            "--net",
-            "--pid",
-            "--kill-child",
-            "--mount-proc",
-            "--propagation",
-            "private",
-            "bash",
-        ])
+        .args(words_of(
+            "--net --pid --kill-child --mount-proc --propagation private bash",
+        ))
         .arg(root().join("tests/tests/manual/shell.sh"))
         // No setting or credential of the caller reaches the page's commands.
         .env_clear()

@@ -1,7 +1,6 @@
 //! Provides a second proxy on a cluster's journal, for a server of the test's choice, and a relay that can falsify replies.
 #![allow(
     unreachable_pub,
-    clippy::expect_used,
     reason = "part of a test binary; what fails here fails a test"
 )]
 

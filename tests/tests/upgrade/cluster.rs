@@ -4,7 +4,9 @@
 
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_tests::{Program, Server, client_config, eventually, free_address, free_port, try_query};
+use redoubt_tests::{
+    Program, Server, client_config, eventually, free_address, free_port, try_query, words_of,
+};
 use redoubt_types::JournalName;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -122,14 +124,8 @@ impl Cluster {
         let (endpoints, port) = (self.endpoints.join(","), free_port().to_string());
         let flags = format!("--endpoints {endpoints} --listen 127.0.0.1:{port}");
         let replay = self.spawn(version, "replay", cell, "--fold-dir", &flags);
-        let server = Server::start(&[
-            "--replicaof",
-            "127.0.0.1",
-            &port,
-            "--repl-diskless-sync-delay",
-            "0",
-        ])
-        .await;
+        let line = format!("--replicaof 127.0.0.1 {port} --repl-diskless-sync-delay 0");
+        let server = Server::start(&words_of(&line)).await;
         let flags = format!(
             "--endpoints {endpoints} --listen 127.0.0.1:{} --upstream {} --replay 127.0.0.1:{port}",
             self.proxy_ports[cell],
